@@ -18,25 +18,29 @@ use std::{
 
 use lockkeeper::{
     adapters::{
-        apt::{
-            Layout,
-            plans::{self, Outcome, Way},
-        },
-        boot_slot::Place,
+        apt::plans::{self, Outcome, Way},
         channel::{
             pieces::fetch,
             remote::{Manners, Remote},
         },
+        image_slots::Place,
+        layout::Layout,
         pieces::{pack, wire},
     },
     config::settings::{Packages, Settings, WithoutWayBack},
     core::{
-        boot_slot::Name,
         channel::index::Index,
-        choice::Origins,
-        plan::{PlanId, SystemImage},
+        images::Name,
+        packages::{
+            choice::Origins,
+            plan::{PlanId, SystemImage},
+        },
     },
-    executor::{Rules, boot_slot::incoming::Incoming, check::check, run::transact, stage::stage},
+    executor::{
+        Rules,
+        images::image_slots::incoming::Incoming,
+        packages::{check::check, run::transact, stage::stage},
+    },
 };
 
 fn main() -> ExitCode {

@@ -2,7 +2,7 @@
 //!
 //! One library for all programs in `src/bin`. Its parts:
 //!
-//! - `core` decides. It is pure: [`step`](crate::core::step::step) takes the state and an event, and
+//! - `core` decides. It is pure: [`step`](core::cycle::step::step) takes the state and an event, and
 //!   returns the new state and the effects to carry out.
 //! - [`config`] reads the configuration.
 //! - [`adapters`] talk to everything outside: package managers, etcd, systemd, container engines, files.

@@ -13,7 +13,7 @@ use std::{
 use lockkeeper::{
     adapters::{alerts::firing, clock},
     config::settings::Alerts,
-    core::health::Evidence,
+    core::workloads::health::Evidence,
 };
 use tempfile::TempDir;
 

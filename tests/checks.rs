@@ -16,7 +16,7 @@ use lockkeeper::{
         scripts::{self, End, Ended, Order},
         systemd::Systemd,
     },
-    core::health::HealthReport,
+    core::workloads::health::HealthReport,
     dbus::{EXECUTOR_NAME, executor::ExecutorProxy},
     executor::{Context, serve},
 };

@@ -14,19 +14,22 @@ mod support;
 use std::time::Duration;
 
 use lockkeeper::core::{
-    blocker::{Blocker, Kind},
-    effect::EffectId,
-    event::{Again, Ask, Event, Outcome},
-    explain::explain,
-    fast, gate,
-    health::Evidence,
-    invariants::attempts_are_bounded,
-    policy::Policy,
-    resume::resume,
-    state::{Cause, Denied, Ended, HoldOff, Job, Phase, Request, State, SupplyTask, Task},
-    step::{next_wakeup, step},
+    cycle::{
+        blocker::{Blocker, Kind},
+        effect::EffectId,
+        event::{Again, Ask, Event, Outcome},
+        explain::explain,
+        gate,
+        invariants::attempts_are_bounded,
+        policy::Policy,
+        resume::resume,
+        state::{Cause, Denied, Ended, HoldOff, Job, Phase, Request, State, SupplyTask, Task},
+        step::{next_wakeup, step},
+        verdict::{Verdict, Word},
+    },
+    reboot::reboot_kind,
     time::Mono,
-    verdict::{Verdict, Word},
+    workloads::health::Evidence,
 };
 
 use support::{
@@ -119,7 +122,7 @@ fn a_reboot_an_admin_asked_for_is_made_once() {
 
 #[test]
 fn a_soft_reboot_ends_the_wait_and_is_no_answer_to_an_admin() {
-    let softly = fast::boot(&boot(1).0, 1);
+    let softly = reboot_kind::boot(&boot(1).0, 1);
     let step = resume(asked_reboot(1), &softly, &policy("web-1"), now(NIGHT, 1000));
     assert_eq!(step.state.phase.word(), "restoring");
     assert!(step.state.request.is_some(), "the reboot that was asked for is a full one");

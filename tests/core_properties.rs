@@ -27,13 +27,15 @@ mod world;
 use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper::core::{
-    event::Event,
-    explain::explain,
-    invariants::every_wait_has_a_reason,
-    policy::Policy,
-    resume::resume,
-    state::{Phase, State, StoreSeen, Task},
-    step::{Step, next_wakeup, step},
+    cycle::{
+        event::Event,
+        explain::explain,
+        invariants::every_wait_has_a_reason,
+        policy::Policy,
+        resume::resume,
+        state::{Phase, State, StoreSeen, Task},
+        step::{Step, next_wakeup, step},
+    },
     time::{BootId, Now},
     window::Schedule,
 };

@@ -18,13 +18,13 @@ use etcd::Cluster;
 use guarded::{Guarded, Release};
 use jiff::Timestamp;
 use lockkeeper::{
-    adapters::slots::{
+    adapters::lock::{
         NodeRecord, SlotStore,
         etcd::{Access, EtcdStore},
     },
-    core::{
+    core::lock::{
         change::{AdminOp, Change},
-        slots::{Halt, Holder},
+        semaphore::{Halt, Holder},
     },
 };
 use serde_json::Value;

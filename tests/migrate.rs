@@ -22,18 +22,20 @@ use fenced::{Authority, VALID};
 use jiff::Timestamp;
 use lockkeeper::{
     adapters::{
-        migrate, node,
-        slots::{
+        lock::{
             SlotStore,
             etcd::{Access, EtcdStore},
             fleetlock::wire,
         },
+        migrate, node,
     },
     core::{
-        change::{AdminOp, Change},
-        history::What,
+        lock::{
+            change::{AdminOp, Change},
+            history::What,
+            semaphore::{Holder, SlotsView},
+        },
         migrate::{Source, plan},
-        slots::{Holder, SlotsView},
     },
 };
 use tempfile::TempDir;
@@ -323,7 +325,7 @@ async fn a_machine_whose_lock_is_not_in_etcd_has_nowhere_to_carry_it() {
 }
 
 #[tokio::test]
-async fn the_old_api_is_read_with_the_papers_that_etcd_asks_for() {
+async fn the_old_api_is_read_with_the_certificates_that_etcd_asks_for() {
     let ca = Authority::new();
     let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
     let fence = |address: &str| {
@@ -340,8 +342,8 @@ async fn the_old_api_is_read_with_the_papers_that_etcd_asks_for() {
         ca_file: Some(ca.file()),
         ..Access::open(&etcd.endpoints(), Duration::from_secs(5))
     };
-    let papers = ca.issue("alice", &[], VALID);
-    let known = fenced::with_papers(stranger.clone(), &papers);
+    let certificates = ca.issue("alice", &[], VALID);
+    let known = fenced::with_certificates(stranger.clone(), &certificates);
     let values = migrate::read(Source::Locksmith, &known).await.unwrap();
     assert_eq!(values.into_values().collect::<Vec<_>>(), [held(1, &[])]);
     migrate::read(Source::Locksmith, &stranger).await.unwrap_err();

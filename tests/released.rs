@@ -17,16 +17,17 @@ use std::{
 
 use lockkeeper::{
     adapters::{
-        packages::{
-            Layout,
-            plans::{self, Way},
-        },
-        slots::{NodeRecord, SlotStore, local::LocalStore, parse_slots},
+        layout::Layout,
+        lock::{NodeRecord, SlotStore, local::LocalStore, parse_slots},
+        packages::plans::{self, Way},
     },
     config::settings::LockChoice,
     core::{
-        history::Entry, plan::PlanId, record::Record, recreate, resume::resume, slots::Ticket,
-        state::State,
+        container_images::recreate,
+        cycle::{resume::resume, state::State},
+        lock::{history::Entry, semaphore::Ticket},
+        packages::plan::PlanId,
+        workloads::record::Record,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};

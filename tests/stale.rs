@@ -10,7 +10,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use lockkeeper::{adapters::stale::scan, core::stale::Process};
+use lockkeeper::{adapters::stale::scan, core::reboot::stale::Process};
 use tempfile::TempDir;
 
 const LIBRARY: &str = "int answer(void) { return 42; }\n";

@@ -13,9 +13,11 @@ use std::{collections::BTreeSet, future, path::Path, time::Duration};
 use bus::Bus;
 use fakes::{Answer, Login, NetworkManager};
 use lockkeeper::{
-    adapters::network::is_metered,
-    adapters::systemd::{Systemd, boot, jobs::Started, login::Rebooting},
-    core::{denied::Denials, health::Evidence},
+    adapters::{
+        network::is_metered,
+        systemd::{Systemd, boot, jobs::Started, login::Rebooting},
+    },
+    core::{packages::denied::Denials, workloads::health::Evidence},
     dbus::{
         EXECUTOR_NAME, EXECUTOR_PATH,
         executor::{ExecutorProxy, RebootReport},

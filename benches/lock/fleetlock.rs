@@ -3,14 +3,18 @@
 use std::thread;
 
 use anyhow::{Result, bail};
-use lockkeeper::adapters::slots::SlotStore;
-use lockkeeper::adapters::slots::etcd::{Access, EtcdStore};
-use lockkeeper::adapters::slots::fleetlock::wire;
+use lockkeeper::adapters::lock::{
+    SlotStore,
+    etcd::{Access, EtcdStore},
+    fleetlock::wire,
+};
 use reqwest::StatusCode;
 
-use crate::Lock;
-use crate::hub::{RULES, serve};
-use crate::ours::REQUEST_TIMEOUT;
+use crate::{
+    Lock,
+    hub::{RULES, serve},
+    ours::REQUEST_TIMEOUT,
+};
 
 /// Serves the semaphores in the etcd at `endpoint` until the end of the process; answers its URL.
 pub async fn hub(endpoint: &str) -> Result<String> {

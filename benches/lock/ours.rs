@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::SlotStore;
-use lockkeeper::adapters::slots::etcd::{Access, EtcdStore};
-use lockkeeper::core::slots::Holder;
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore,
+        etcd::{Access, EtcdStore},
+    },
+    core::lock::semaphore::Holder,
+};
 
 use crate::Lock;
 

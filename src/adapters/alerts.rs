@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::http::{self, Peer};
 use crate::{
     config::settings::Alerts,
-    core::{health::Evidence, record::any_matches},
+    core::workloads::{health::Evidence, record::any_matches},
     observe::logging::chain,
 };
 

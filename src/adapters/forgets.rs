@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use super::{
+    layout::Layout,
     mounts::{self, Mount},
-    packages::Layout,
 };
 
 /// What a package manager changes.

@@ -2,12 +2,13 @@
 
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
+use super::{deb_version, layout::Layout};
 use crate::{
     adapters::{
-        apt::{Layout, installed, installed::Installed, version},
+        apt::installed::{self, Installed},
         boot_loader, clock,
     },
-    core::{fast, health::Evidence},
+    core::{reboot::reboot_kind, workloads::health::Evidence},
 };
 
 /// The running kernel.
@@ -61,7 +62,7 @@ pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evi
     }
     let own = flavour(&running.release);
     let same = installed.iter().filter(|kernel| own.is_some() && flavour(&kernel.release) == own);
-    let Some(newest) = same.max_by(|a, b| version::compare(&a.release, &b.release)) else {
+    let Some(newest) = same.max_by(|a, b| deb_version::compare(&a.release, &b.release)) else {
         let why =
             format!("kernels were installed, none of the running one's kind ({})", running.release);
         return Evidence::Unknown { why };
@@ -74,8 +75,8 @@ pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evi
 
 /// One that came since this boot, against the running one.
 fn compare(running: &Running, next: &Kernel) -> Evidence {
-    match version::compare(&next.release, &running.release) {
-        Ordering::Greater => yes(fast::kernel_waits(&next.release, None, &running.release)),
+    match deb_version::compare(&next.release, &running.release) {
+        Ordering::Greater => yes(reboot_kind::kernel_waits(&next.release, None, &running.release)),
         Ordering::Equal => rebuilt(running, next),
         Ordering::Less => Evidence::No,
     }
@@ -86,7 +87,7 @@ fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
     match &running.package_version {
         Some(version) if *version == newest.package_version => Evidence::No,
         Some(version) => {
-            yes(fast::kernel_waits(&newest.release, Some(&newest.package_version), version))
+            yes(reboot_kind::kernel_waits(&newest.release, Some(&newest.package_version), version))
         }
         None => Evidence::Unknown {
             why: format!(

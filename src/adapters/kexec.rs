@@ -8,7 +8,7 @@ use super::{
     boot_files,
     boot_loader::{self, LOADER_TYPE, Start},
     kernel,
-    packages::Layout,
+    layout::Layout,
     scripts::{self, Order},
     systemd::{boot, oneshot::OneshotError},
 };

@@ -5,9 +5,10 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
+use super::layout::Layout;
 use crate::{
-    adapters::{clock, kernel, packages::Layout},
-    core::health::Evidence,
+    adapters::{clock, kernel},
+    core::workloads::health::Evidence,
 };
 
 /// What microcode is chosen by.

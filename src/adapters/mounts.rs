@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::packages::Layout;
+use super::layout::Layout;
 
 /// One mount.
 #[derive(Clone, Debug, PartialEq, Eq)]

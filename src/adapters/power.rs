@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::core::health::Evidence;
+use crate::core::workloads::health::Evidence;
 
 /// Where the kernel lists what supplies the machine.
 pub const SUPPLIES: &str = "/sys/class/power_supply";

@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use jiff::{SignedDuration, Timestamp};
 
 use super::systemd::boot;
-use crate::core::{work::Process, wrapped};
+use crate::core::workloads::{work::Process, wrapped};
 
 /// Ticks a second in which the kernel tells times (`USER_HZ`): 100 on all but Alpha and Itanium.
 const HERTZ: u64 = 100;

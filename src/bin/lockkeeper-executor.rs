@@ -11,10 +11,8 @@ use anyhow::{Context as _, bail};
 use lockkeeper::{
     adapters::{
         self,
-        packages::{
-            Layout,
-            plans::{Outcome, Way},
-        },
+        layout::Layout,
+        packages::plans::{Outcome, Way},
         systemd::Systemd,
     },
     config::{
@@ -22,16 +20,19 @@ use lockkeeper::{
         settings::{Services, Settings, Workloads},
     },
     core::{
-        boot_slot::Name,
-        plan::{PlanId, is_sha256},
-        stale::Mode,
+        images::Name,
+        packages::plan::{PlanId, is_sha256},
+        reboot::stale::Mode,
     },
     executor::{
-        self, Context, Rules, as_user, at_boot,
-        boot_slot::Slots,
-        checks::{ASK, ask_one},
-        image_plan::Verb,
-        old_kernels, repair, run, serve,
+        self, Context, Rules,
+        images::{image_plan::Verb, image_slots::Slots},
+        packages::{at_boot, old_kernels, repair, run},
+        serve,
+        workloads::{
+            as_user,
+            checks::{ASK, ask_one},
+        },
     },
     observe::logging,
 };

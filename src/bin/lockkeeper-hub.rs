@@ -5,12 +5,12 @@ use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 use anyhow::Context as _;
 use clap::Parser;
 use lockkeeper::{
-    adapters::slots::local::LocalStore,
+    adapters::lock::local::LocalStore,
     config::{
         ConfigErrors, EXIT_CODE,
         hub::{self, Hub, Store},
     },
-    hub::{Desk, Limits, Rules, Secrets, Server, store},
+    hub::{Handler, Limits, Rules, Secrets, Server, store},
     observe::logging,
 };
 use sd_notify::NotifyState;
@@ -67,8 +67,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     warn_of_open_doors(&hub);
     let (publish, seen) = watch::channel(Arc::new(secrets));
-    let desk = Desk::new(explained(&hub, store(&hub)).await?, Rules::of(&hub));
-    let server = Server::bind(hub.listen, desk, seen, Limits::default()).await;
+    let handler = Handler::new(explained(&hub, store(&hub)).await?, Rules::of(&hub));
+    let server = Server::bind(hub.listen, handler, seen, Limits::default()).await;
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
     let (mut stop, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Parser, Subcommand, ValueEnum};
 
 use super::{
-    channel::args::ChannelArgs, config::ConfigArgs, slots::SlotsArgs, windows::WindowsArgs,
+    channel::args::ChannelArgs, config::ConfigArgs, image_slots::SlotsArgs, windows::WindowsArgs,
 };
 use crate::config::duration;
 
@@ -302,12 +302,12 @@ pub struct Target {
     pub prefix: String,
     /// TLS and user.
     #[command(flatten)]
-    pub papers: Papers,
+    pub credentials: Credentials,
 }
 
 /// How etcd at `--endpoint` is shown who we are, and who it is.
 #[derive(Debug, clap::Args)]
-pub struct Papers {
+pub struct Credentials {
     /// Certificate of the CA that signed etcd's, for https endpoints.
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     pub cacert: Option<PathBuf>,
@@ -374,7 +374,7 @@ pub struct SourceArgs {
     pub json: bool,
     /// TLS and user.
     #[command(flatten)]
-    pub papers: Papers,
+    pub credentials: Credentials,
     /// Root of the configuration tree.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
@@ -401,7 +401,7 @@ pub struct BalancerArgs {
     pub endpoint: Vec<String>,
     /// TLS and user.
     #[command(flatten)]
-    pub papers: Papers,
+    pub credentials: Credentials,
     /// Root of the configuration tree.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,

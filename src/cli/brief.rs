@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    core::{choice::upgrade::NEW_RELEASE, verdict::Verdict},
+    core::{cycle::verdict::Verdict, packages::choice::upgrade::NEW_RELEASE},
     dbus::agent::StatusDoc,
 };
 
@@ -90,7 +90,7 @@ fn line(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::{
-        core::{slots::Halt, verdict::Word},
+        core::{cycle::verdict::Word, lock::semaphore::Halt},
         dbus::agent::LockDoc,
     };
 

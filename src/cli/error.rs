@@ -10,7 +10,7 @@
 //! | 5 | the lock store cannot be reached, or is not one |
 //! | 6 | `doctor` found trouble |
 
-use crate::{adapters::slots::StoreError, dbus::error::reply, observe::logging::chain};
+use crate::{adapters::lock::StoreError, dbus::error::reply, observe::logging::chain};
 
 /// Exit code of a `doctor` that found trouble.
 pub const TROUBLE: u8 = 6;

@@ -6,9 +6,9 @@ pub mod channel;
 mod commands;
 pub mod config;
 pub mod error;
+pub mod image_slots;
 pub mod plans;
 pub mod render;
-pub mod slots;
 pub mod times;
 pub mod windows;
 

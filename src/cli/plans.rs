@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::render::{line, table};
 use crate::{
-    core::{
+    core::packages::{
         choice::KeptBack,
         plan::{PackageChange, Plan, SystemImage},
     },

@@ -5,16 +5,16 @@ use std::{collections::BTreeMap, fmt::Write};
 use jiff::Timestamp;
 
 use crate::{
-    adapters::slots::NodeRecord,
+    adapters::lock::NodeRecord,
     core::{
+        cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
         doctor::{Finding, Severity},
-        explain::Explanation,
-        history::Entry,
-        outlook::{Comes, Outlook},
-        owner::Owner,
-        progress::Progress,
-        stale::{Fate, Report},
-        verdict::Verdict,
+        lock::history::Entry,
+        reboot::stale::{Fate, Report},
+        workloads::{
+            outlook::{Comes, Outlook},
+            owner::Owner,
+        },
     },
     dbus::agent::{AcceptedDoc, LockDoc, QueuedDoc, StatusDoc},
 };
@@ -374,8 +374,14 @@ pub(super) fn table<const N: usize>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{outlook::Row, slots::Halt, stale::StaleUnit, wish::Restore};
-    use crate::dbus::agent::{HolderDoc, LockError};
+    use crate::{
+        core::{
+            lock::semaphore::Halt,
+            reboot::stale::StaleUnit,
+            workloads::{outlook::Row, restore_policy::Restore},
+        },
+        dbus::agent::{HolderDoc, LockError},
+    };
 
     fn at(text: &str) -> Timestamp {
         text.parse().unwrap()

@@ -20,7 +20,7 @@ use super::{
     value::{self, Complaint, between, parsed},
     zones::Zones,
 };
-use crate::core::slots::is_group_name;
+use crate::core::lock::semaphore::is_group_name;
 
 /// Where the hub's configuration is.
 pub const FILE: &str = "/etc/lockkeeper-hub/hub.toml";

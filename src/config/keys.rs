@@ -12,6 +12,7 @@ use super::{
     duration,
     entries::{FreezeEntry, WindowEntry},
     fragment::{Node, Reader},
+    image_slots,
     origin::{Located, Origin, Place},
     probes::ProbeEntry,
     rate::Rate,
@@ -19,11 +20,12 @@ use super::{
         ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure,
         OnOverdue, Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
     },
-    slots,
     value::{self, between, texts},
 };
-use crate::core::choice::Origins;
-use crate::core::{fast::Fast, stale::Mode};
+use crate::core::{
+    packages::choice::Origins,
+    reboot::{reboot_kind::Fast, stale::Mode},
+};
 
 const fn secs(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -198,8 +200,8 @@ keys! {
     "containers.pull", containers_pull: Vec<String> = Vec::new(), texts(value::image);
     "containers.update", containers_update: Vec<String> = Vec::new(), texts(value::image);
     "slots.deadline", slots_deadline: Duration = secs(10 * 60), between(secs(30), HOUR);
-    "slots.carry", slots_carry: Vec<String> = slots::carry(), texts(slots::carried);
-    "slots.share", slots_share: Vec<String> = slots::share(), texts(slots::shared);
+    "slots.carry", slots_carry: Vec<String> = image_slots::carry(), texts(image_slots::carried);
+    "slots.share", slots_share: Vec<String> = image_slots::share(), texts(image_slots::shared);
 }
 
 /// Every key there is, in the order of the manual. Those of the lists begin with `window.`, `freeze.`

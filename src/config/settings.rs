@@ -11,13 +11,14 @@ pub use super::choices::{
     Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
 };
 use super::{probes::Probe, rate::Rate};
-use crate::core::choice::Origins;
-use crate::core::missed::Rules;
-use crate::core::plan::hex;
-use crate::core::record::{any_matches, matches};
-use crate::core::slots::MEMBERS_GROUP;
-use crate::core::window::Schedule;
-use crate::core::{fast::Fast, stale::Mode};
+use crate::core::{
+    fleet::missed::Rules,
+    lock::semaphore::MEMBERS_GROUP,
+    packages::{choice::Origins, plan::hex},
+    reboot::{reboot_kind::Fast, stale::Mode},
+    window::Schedule,
+    workloads::record::{any_matches, matches},
+};
 
 /// Everything configurable, validated.
 #[derive(Clone, Debug, PartialEq)]
@@ -136,7 +137,7 @@ pub struct Download {
 /// `[lock]`: the reboot lock.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Lock {
-    /// `group`: one or several (at most [`MOST_GROUPS`](crate::core::slots::MOST_GROUPS)), each
+    /// `group`: one or several (at most [`MOST_GROUPS`](crate::core::lock::semaphore::MOST_GROUPS)), each
     /// `^[a-zA-Z0-9.-]+$` (default `default`). Sorted.
     pub groups: Vec<String>,
     /// `settle`: nobody is admitted for this long after an unlock (default 0s; etcd's minimum lease

@@ -13,6 +13,7 @@ use super::{
     address, duration,
     entries::{FreezeEntry, WindowEntry},
     error::{ConfigError, Kind},
+    image_slots,
     keys::Merged,
     origin::{Located, Place},
     probes::ProbeEntry,
@@ -21,11 +22,9 @@ use super::{
         FleetLock, Hooks, Lock, Pacer, Packages, Reboot, Services, Settings, Slots, Strategy,
         Verify, Workloads,
     },
-    slots,
     value::limit_of,
 };
-use crate::core::missed::Rules;
-use crate::core::window::Schedule;
+use crate::core::{fleet::missed::Rules, window::Schedule};
 
 /// Every pair of values that does not go together. `files` are the layers, the weakest first.
 pub(super) fn check(merged: &Merged, files: &[&Path]) -> Vec<ConfigError> {
@@ -134,7 +133,7 @@ fn etcd_access(merged: &Merged) -> Vec<ConfigError> {
 /// What no slot can do without is shared with it.
 fn shared(merged: &Merged) -> Option<ConfigError> {
     let share = ("slots.share", merged.slots_share.origin.place());
-    let lacking = slots::lacking(&merged.slots_share.value)?;
+    let lacking = image_slots::lacking(&merged.slots_share.value)?;
     lone(share, &format!("lacks {lacking:?}"), "a slot cannot do without it: add it")
 }
 

@@ -17,10 +17,12 @@ use super::{
     rate::Rate,
     suggest,
 };
-use crate::core::channel::release::plain;
-use crate::core::choice::{Origins, Pattern};
-use crate::core::hook::Point;
-use crate::core::slots::{MOST_GROUPS, is_group_name};
+use crate::core::{
+    channel::release::plain,
+    cycle::hook::Point,
+    lock::semaphore::{MOST_GROUPS, is_group_name},
+    packages::choice::{Origins, Pattern},
+};
 
 /// What is wrong with a text, and what to do.
 pub(super) type Complaint = (String, Option<String>);

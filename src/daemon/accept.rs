@@ -5,12 +5,13 @@ use zbus::Connection;
 use super::{driver::now, snapshot::Snapshot};
 use crate::{
     core::{
-        change::{AdminOp, Change},
-        event::Event,
-        excuse::meant,
-        health::HealthReport,
-        plan::PlanId,
-        state::{Accepted, Phase},
+        cycle::{
+            event::Event,
+            state::{Accepted, Phase},
+        },
+        lock::change::{AdminOp, Change},
+        packages::plan::PlanId,
+        workloads::{excuse::meant, health::HealthReport},
     },
     dbus::{
         agent::{AcceptRequest, AcceptedDoc},

@@ -6,7 +6,7 @@ use super::driver::{AgentError, Paths};
 use crate::{
     adapters::state_file,
     config::settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings},
-    core::state::{Phase, State, Task},
+    core::cycle::state::{Phase, State, Task},
 };
 
 /// Tries to take a ticket back before a store that cannot be reached is left behind.

@@ -9,15 +9,9 @@ use std::{
 use tracing::warn;
 
 use crate::{
-    adapters::{
-        clock,
-        packages::{self, Layout},
-        slots::SlotStore,
-        state_file,
-        systemd::Systemd,
-    },
+    adapters::{clock, layout::Layout, lock::SlotStore, packages, state_file, systemd::Systemd},
     config::settings::Canary,
-    core::canary::{Ripe, SCHEMA, Soaking, Verified},
+    core::packages::canary::{Ripe, SCHEMA, Soaking, Verified},
     observe::logging::chain,
 };
 

@@ -2,7 +2,7 @@
 
 use crate::{
     config::settings::{ApplyMode, OnFailure, Settings, Strategy},
-    core::policy::Policy,
+    core::cycle::policy::Policy,
 };
 
 /// The part of the settings that decisions rest on.

@@ -12,7 +12,7 @@ use crate::{
         packages::file_system::mount_point,
         state_file::{self, StateFileError},
     },
-    core::{
+    core::cycle::{
         effect::{Effect, EffectId},
         state::{State, SupplyTask, Task},
         verdict::{Verdict, Word},

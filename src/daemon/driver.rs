@@ -22,8 +22,8 @@ use super::{
 use crate::{
     adapters::{
         clock,
+        lock::{SlotStore, configured},
         node::{self, NodeError},
-        slots::{SlotStore, configured},
         state_file::{self, StateFileError},
         systemd::{
             Systemd,
@@ -35,23 +35,26 @@ use crate::{
         settings::{Settings, Strategy},
     },
     core::{
-        change::{AdminOp, Change},
         channel::followed,
-        event::Event,
-        fast,
-        halts::Halts,
-        image,
-        invariants::{self, Broken},
-        overdue::Overdue,
-        policy::Policy,
-        progress::Progress,
-        resume::resume,
-        slots::Views,
-        stale::Report,
-        state::{FILE, Phase, SCHEMA, State, Task},
-        step::{Step, next_wakeup, step},
+        container_images::pull,
+        cycle::{
+            event::Event,
+            invariants::{self, Broken},
+            policy::Policy,
+            progress::Progress,
+            resume::resume,
+            state::{FILE, Phase, SCHEMA, State, Task},
+            step::{Step, next_wakeup, step},
+            verdict::Verdict,
+        },
+        lock::{
+            change::{AdminOp, Change},
+            halts::Halts,
+            overdue::Overdue,
+            semaphore::Views,
+        },
+        reboot::{reboot_kind, stale::Report},
         time::{Mono, Now},
-        verdict::Verdict,
     },
     observe::logging::chain,
 };
@@ -114,7 +117,7 @@ pub(super) enum Input {
     /// What uses files that were replaced, for people to see.
     Stale(Report),
     /// What has come of pulling images.
-    Images(image::Report),
+    Images(pull::Report),
     /// What the release channel has for this node.
     Release(followed::Report),
     /// What a check has to say that changes nothing.
@@ -143,7 +146,7 @@ pub struct Agent {
     runner: Runner,
     publisher: Publisher,
     stale: Report,
-    images: image::Report,
+    images: pull::Report,
     release: followed::Report,
     notes: Vec<Verdict>,
     disk: Disk,
@@ -161,7 +164,7 @@ impl Agent {
         let bus = zbus::Connection::system().await?;
         // sd_booted(3): nobody else soft-reboots.
         let boot = match sd_notify::booted() {
-            Ok(false) => fast::boot(&boot_id().map_err(BootError::from)?, 0),
+            Ok(false) => reboot_kind::boot(&boot_id().map_err(BootError::from)?, 0),
             Ok(true) | Err(_) => Systemd::new(bus.clone()).this_boot().await?,
         };
         let now = now();
@@ -208,7 +211,7 @@ impl Agent {
             runner,
             publisher,
             stale: Report::default(),
-            images: image::Report::default(),
+            images: pull::Report::default(),
             release: followed::Report::default(),
             notes: Vec::new(),
             disk,
@@ -476,7 +479,7 @@ impl Agent {
             Err(_late) => warn!("it is not given back yet: no answer within {GIVE_BACK:?}"),
         }
         // What was seen is old by now.
-        self.state.store = crate::core::state::StoreSeen::default();
+        self.state.store = crate::core::cycle::state::StoreSeen::default();
         self.last_look = Some(now().mono);
     }
 
@@ -504,7 +507,7 @@ impl Agent {
                 }
                 self.config_problem = None;
                 self.store = Arc::new(configured::store(&settings, &self.paths.state_dir));
-                self.state.store = crate::core::state::StoreSeen::default();
+                self.state.store = crate::core::cycle::state::StoreSeen::default();
                 self.last_look = None;
                 self.adopt(settings)
             }
@@ -549,5 +552,5 @@ fn state_path(paths: &Paths) -> PathBuf {
 
 /// The part of the state that must survive.
 fn durable(state: &State) -> State {
-    State { store: crate::core::state::StoreSeen::default(), ..state.clone() }
+    State { store: crate::core::cycle::state::StoreSeen::default(), ..state.clone() }
 }

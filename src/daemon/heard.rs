@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::{Mutex, watch};
 
 use super::{driver::now, snapshot::Snapshot};
-use crate::{adapters::slots::SlotStore, core::time::Mono};
+use crate::{adapters::lock::SlotStore, core::time::Mono};
 
 /// Between two looks; a node that says nothing is taken for alive for as long.
 const EVERY: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! The hooks of the cycle, as the agent has them run.
 
 use crate::{
-    core::{
+    core::cycle::{
         hook::Point,
         state::{Cause, Job, Phase, State},
     },

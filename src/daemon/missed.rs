@@ -11,10 +11,10 @@ use zbus::Connection;
 
 use super::snapshot::Snapshot;
 use crate::{
-    adapters::slots::{NodeRecord, SlotStore, StoreError},
+    adapters::lock::{NodeRecord, SlotStore, StoreError},
     core::{
-        missed::{Fate, Rules, Silence, fate},
-        slots::{Holder, Views},
+        fleet::missed::{Fate, Rules, Silence, fate},
+        lock::semaphore::{Holder, Views},
     },
     dbus::executor::ExecutorProxy,
     observe::logging::chain,

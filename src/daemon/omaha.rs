@@ -24,7 +24,7 @@ use crate::{
             },
             paced::Paced,
         },
-        state::State,
+        cycle::state::State,
     },
     dbus::executor::ExecutorProxy,
     observe::logging::chain,

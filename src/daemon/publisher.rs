@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tracing::{debug, info};
 
 use crate::adapters::{
+    lock::{NodeRecord, SlotStore},
     node,
-    slots::{NodeRecord, SlotStore},
 };
 
 /// What is to be published, numbered.

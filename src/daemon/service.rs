@@ -15,15 +15,19 @@ use super::{
 };
 use crate::{
     adapters::{
+        lock::{NodeRecord, SlotStore, StoreError},
         node,
-        slots::{NodeRecord, SlotStore, StoreError},
     },
     core::{
-        change::Change,
-        denied::{Denials, Lift},
-        event::{Ask, Event},
-        plan::PlanId,
-        progress::Progress,
+        cycle::{
+            event::{Ask, Event},
+            progress::Progress,
+        },
+        lock::change::Change,
+        packages::{
+            denied::{Denials, Lift},
+            plan::PlanId,
+        },
     },
     dbus::{
         AGENT_NAME, AGENT_PATH,

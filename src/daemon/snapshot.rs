@@ -3,25 +3,26 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    adapters::slots::{NodeRecord, SlotStore},
+    adapters::lock::{NodeRecord, SlotStore},
     config::settings::Settings,
     core::{
         channel::followed,
-        choice::KeptBack,
-        explain::{Explanation, explain},
-        gate,
-        health::Evidence,
-        image,
-        missed::Rules,
-        plan::PlanId,
-        policy::Policy,
-        progress::Progress,
-        slots::SlotsView,
-        stale::Report,
-        state::{State, SupplyTask},
+        container_images::pull,
+        cycle::{
+            explain::{Explanation, explain},
+            gate,
+            policy::Policy,
+            progress::Progress,
+            state::{State, SupplyTask},
+            verdict::{Verdict, Word},
+        },
+        fleet::missed::Rules,
+        lock::semaphore::SlotsView,
+        packages::{choice::KeptBack, plan::PlanId},
+        reboot::stale::Report,
         time::Now,
-        verdict::{Verdict, Word},
         window::{NotYet, Opening},
+        workloads::health::Evidence,
     },
     dbus::agent::{LockDoc, LockError, SCHEMA, StatusDoc, SupplyDoc},
 };
@@ -98,7 +99,7 @@ impl Snapshot {
 
     /// The same, with what has come of pulling images.
     #[must_use]
-    pub fn with_images(mut self, report: &image::Report) -> Self {
+    pub fn with_images(mut self, report: &pull::Report) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }

@@ -8,12 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::executor::PlanDetails;
 use crate::core::{
-    choice::KeptBack,
-    plan::Plan,
-    progress::Progress,
-    slots::{Halt, SlotsView, Ticket},
-    state::LastCycle,
-    verdict::Verdict,
+    cycle::{progress::Progress, state::LastCycle, verdict::Verdict},
+    lock::semaphore::{Halt, SlotsView, Ticket},
+    packages::{choice::KeptBack, plan::Plan},
 };
 
 /// Format of [`StatusDoc`].
@@ -223,7 +220,7 @@ impl LockDoc {
 pub trait Status {
     /// A [`StatusDoc`] as JSON.
     fn status(&self) -> zbus::Result<String>;
-    /// An [`Explanation`](crate::core::explain::Explanation) as JSON.
+    /// An [`Explanation`](crate::core::cycle::explain::Explanation) as JSON.
     fn explain(&self) -> zbus::Result<String>;
     /// More about the plan that is staged: a [`PlanDetails`] as JSON, or null.
     fn details(&self) -> zbus::Result<String>;
@@ -237,7 +234,7 @@ pub trait Status {
     /// The nodes that are not heard, each with for how many seconds at least, as JSON.
     fn silent(&self) -> zbus::Result<String>;
     /// What happened to a group (empty: the first of this node's), the oldest first: a JSON list of
-    /// [`Entry`](crate::core::history::Entry).
+    /// [`Entry`](crate::core::lock::history::Entry).
     fn history(&self, group: &str) -> zbus::Result<String>;
 }
 
@@ -251,7 +248,7 @@ pub trait Control {
     /// What is new in a package of the staged plan (empty: in all of them): a JSON list of
     /// [`Changelog`](super::executor::Changelog).
     fn changelogs(&self, package: &str) -> zbus::Result<String>;
-    /// What becomes of everything that runs in a reboot: an [`Outlook`](crate::core::outlook::Outlook) as
+    /// What becomes of everything that runs in a reboot: an [`Outlook`](crate::core::workloads::outlook::Outlook) as
     /// JSON.
     fn workloads(&self) -> zbus::Result<String>;
     /// Checks, and stages what is found; answers when that is done: a [`SupplyDoc`] as JSON.
@@ -268,9 +265,9 @@ pub trait Control {
     /// Forgets an asked-for reboot.
     fn cancel(&self) -> zbus::Result<()>;
     /// Lets what failed here be tried again, and checks: a version, the first digits of a plan or an image,
-    /// or an image's name. Answers with a [`Lift`](crate::core::denied::Lift) as JSON.
+    /// or an image's name. Answers with a [`Lift`](crate::core::packages::denied::Lift) as JSON.
     fn allow(&self, name: &str) -> zbus::Result<String>;
-    /// Makes a [`Change`](crate::core::change::Change), as JSON, in a group (empty: the first of this
+    /// Makes a [`Change`](crate::core::lock::change::Change), as JSON, in a group (empty: the first of this
     /// node's); answers with the lock's document before and after (JSON list).
     fn admin(&self, group: &str, change: &str) -> zbus::Result<String>;
 }

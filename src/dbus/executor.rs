@@ -7,14 +7,15 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use crate::core::{
-    boot_slot::Name,
     channel::followed,
-    choice::KeptBack,
-    health::Evidence,
-    plan::{Plan, PlanId},
-    stale::Report,
-    state::Cause,
-    verdict::Verdict,
+    cycle::{state::Cause, verdict::Verdict},
+    images::Name,
+    packages::{
+        choice::KeptBack,
+        plan::{Plan, PlanId},
+    },
+    reboot::stale::Report,
+    workloads::health::Evidence,
 };
 
 /// Answer of `Check`.
@@ -66,7 +67,7 @@ pub struct PackageDetails {
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// Why it is in the plan ([`Why::word`](crate::core::plan::Why::word)).
+    /// Why it is in the plan ([`Why::word`](crate::core::packages::plan::Why::word)).
     pub why: String,
     /// What in the plan needs or recommends it, if it was not installed.
     pub needed_by: Vec<String>,
@@ -179,7 +180,7 @@ pub enum Lacks {
 /// The cycle, as hooks are told of it: argument of `RunHooks`. Words for people, but for the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cycle {
-    /// [`Phase::word`](crate::core::state::Phase::word)
+    /// [`Phase::word`](crate::core::cycle::state::Phase::word)
     pub phase: String,
     /// The plan it is about, if it is about one.
     pub plan: Option<PlanId>,
@@ -237,15 +238,15 @@ pub enum HooksReport {
 )]
 pub trait Executor {
     /// Refreshes private package lists and says what to install: a [`CheckReport`]. `verified`: what
-    /// the canary group allows, a [`Ripe`](crate::core::canary::Ripe); empty where none is followed.
+    /// the canary group allows, a [`Ripe`](crate::core::packages::canary::Ripe); empty where none is followed.
     /// `paced`: what a server lets this node have next, a
     /// [`Paced`](crate::core::channel::paced::Paced); empty where none is asked.
     fn check(&self, verified: &str, paced: &str) -> zbus::Result<String>;
     /// What is remembered of releases: a [`Memory`](followed::Memory).
     fn releases(&self) -> zbus::Result<String>;
-    /// What failed here and is not tried again: a [`Denials`](crate::core::denied::Denials).
+    /// What failed here and is not tried again: a [`Denials`](crate::core::packages::denied::Denials).
     fn denied(&self) -> zbus::Result<String>;
-    /// Lets it be tried again. `lift`: a [`Lift`](crate::core::denied::Lift); its plans are the agent's.
+    /// Lets it be tried again. `lift`: a [`Lift`](crate::core::packages::denied::Lift); its plans are the agent's.
     fn allow(&self, lift: &str) -> zbus::Result<()>;
     /// Does not hold it against the node any more that these are missing or failing: names as `Verify` has
     /// them.
@@ -263,15 +264,15 @@ pub trait Executor {
     /// [`wire`](crate::adapters::pieces::wire) has them, and publishes its slot.
     fn take_image(&self, plan: &str, pieces: zbus::Fd<'_>) -> zbus::Result<()>;
     /// Pulls the images that running containers name, as far as the configuration says so: an
-    /// [`image::Report`](crate::core::image::Report). What the names stand for does not change.
+    /// [`image::Report`](crate::core::container_images::pull::Report). What the names stand for does not change.
     fn pull_images(&self) -> zbus::Result<String>;
-    /// How far work on a plan has come: a [`Progress`](crate::core::progress::Progress), or null.
+    /// How far work on a plan has come: a [`Progress`](crate::core::cycle::progress::Progress), or null.
     fn progress(&self, plan: &str) -> zbus::Result<String>;
     /// What the rules in force, or its release, have against beginning a plan, or else (`plan` is empty) what
     /// slots have against a reboot: a sentence, or null.
     fn against(&self, plan: &str) -> zbus::Result<String>;
     /// Who installs packages now, and what was left half done: an
-    /// [`Unfinished`](crate::core::unfinished::Unfinished).
+    /// [`Unfinished`](crate::core::packages::unfinished::Unfinished).
     fn unfinished(&self) -> zbus::Result<String>;
     /// Finishes what dpkg was cut off in, as far as it goes, in a transient unit, and waits for it.
     fn repair(&self) -> zbus::Result<()>;
@@ -290,11 +291,11 @@ pub trait Executor {
     fn reboot_evidence(&self) -> zbus::Result<String>;
     /// Tells whoever is logged in that the machine is about to be disturbed, in so many seconds.
     fn announce(&self, secs: u64) -> zbus::Result<()>;
-    /// What becomes of everything that runs in a reboot: an [`Outlook`](crate::core::outlook::Outlook).
+    /// What becomes of everything that runs in a reboot: an [`Outlook`](crate::core::workloads::outlook::Outlook).
     fn workloads(&self) -> zbus::Result<String>;
     /// Writes down durably what is running; replaces the last record.
     fn record(&self) -> zbus::Result<()>;
-    /// Runs the hooks of a [`Point`](crate::core::hook::Point), as far as they are due, each within
+    /// Runs the hooks of a [`Point`](crate::core::cycle::hook::Point), as far as they are due, each within
     /// its limit: a [`HooksReport`]. `cycle`: a [`Cycle`].
     fn run_hooks(&self, point: &str, cycle: &str) -> zbus::Result<String>;
     /// Whether the admin's programs in `gone.d` know that a machine that is not heard is gone for good: a
@@ -312,10 +313,10 @@ pub trait Executor {
     fn restore_again(&self) -> zbus::Result<String>;
     /// Compares the node with the record (and `plan`, when not empty, with the installed versions;
     /// `or_undone`: it is well, too, when all its packages are what they were before):
-    /// a [`crate::core::health::HealthReport`].
+    /// a [`crate::core::workloads::health::HealthReport`].
     fn verify(&self, plan: &str, or_undone: bool) -> zbus::Result<String>;
     /// What systemd and the container engines still wait for, which an undo or a reboot would interrupt: a
-    /// JSON list of [`crate::core::health::Awaited`].
+    /// JSON list of [`crate::core::workloads::health::Awaited`].
     fn awaited(&self) -> zbus::Result<String>;
     /// What is at work and would be cut off if the node were disturbed now, jobs and deployments too: a JSON
     /// list of sentences.

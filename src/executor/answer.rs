@@ -5,7 +5,7 @@ use tracing::warn;
 
 use crate::{
     adapters::{packages::PackageError, systemd::boot},
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
     dbus::error::Error,
     observe::logging::chain,
 };

@@ -15,7 +15,8 @@ use crate::{
             look::{Look, look},
         },
         clock,
-        packages::{self, Layout, PackageError, PackageManager, plans},
+        layout::Layout,
+        packages::{self, PackageError, PackageManager, plans},
         state_file::{self, StateFileError},
     },
     config::settings::Channel,
@@ -28,12 +29,14 @@ use crate::{
             pins::Pin,
             release::Release,
         },
-        choice::KeptBack,
-        plan::{Plan, PlanId, SystemImage},
+        packages::{
+            choice::KeptBack,
+            plan::{Plan, PlanId, SystemImage},
+        },
     },
 };
 
-/// Why the admin of a node keeps a package as it is ([`Objection`](crate::core::choice::Objection)).
+/// Why the admin of a node keeps a package as it is ([`Objection`](crate::core::packages::choice::Objection)).
 const ADMINS: [&str; 4] = ["held", "pinned", "denied", "not-allowed"];
 
 /// Where the agent puts what it has fetched, on an installed system.

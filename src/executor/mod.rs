@@ -12,8 +12,9 @@ use crate::{
     adapters::{
         containers::ContainerError,
         kexec::KexecError,
+        layout::Layout,
         node::NodeError,
-        packages::{Layout, PackageError},
+        packages::PackageError,
         stale::LookError,
         state_file::StateFileError,
         systemd::{
@@ -28,58 +29,23 @@ use crate::{
             Channel, Containers, Download, Packages, Resurrected, Services, Settings, Workloads,
         },
     },
-    core::{cluster::Managers, record::Record, standing::Restarts, tries::Tries},
+    core::workloads::{cluster::Managers, record::Record, tries::Tries, workload_state::Restarts},
 };
 
-pub mod announce;
-pub mod apply;
-pub mod arrival;
-pub mod as_user;
-pub mod at_boot;
-pub mod boot_slot;
 pub mod channel;
-pub mod check;
-pub mod checks;
-pub mod confirm;
-pub mod denied;
-pub mod describe;
-pub mod evidence;
-pub mod gone;
-pub mod hooks;
-pub mod image_plan;
+pub mod container_images;
+pub mod cycle;
 pub mod images;
-pub mod kexec;
-pub mod old_kernels;
-pub mod outlook;
+pub mod lock;
+pub mod packages;
 pub mod reboot;
-pub mod record;
-pub mod recreate;
-pub mod repair;
-pub mod restore;
-pub mod run;
 pub mod serve;
 mod service;
-pub mod soft;
-pub mod stage;
-pub mod stale;
-mod tie;
-pub mod undo;
-pub mod unfinished;
-pub mod verify;
+pub mod workloads;
 
 mod answer;
-mod boot_complete;
-mod bring_up;
 mod calls;
-mod ends;
-mod foreign_checks;
-mod leftover;
-mod look;
-mod meanwhile;
-mod neighbours;
 mod own_unit;
-mod resurrected;
-mod users;
 
 /// Where the executor keeps its files on an installed system (root, 0755).
 pub const STATE: &str = "/var/lib/lockkeeper-executor";

@@ -4,7 +4,7 @@ use std::{io, os::fd::OwnedFd, time::Duration};
 
 use zbus::Connection;
 
-use super::run;
+use super::packages::run;
 use crate::adapters::{
     scripts::{self, Ended, Order},
     systemd::oneshot::OneshotError,

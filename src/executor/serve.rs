@@ -9,7 +9,7 @@ use zbus::Connection;
 use super::{
     Context,
     calls::{Calls, outdated},
-    kexec,
+    reboot::kexec,
     service::Executor,
 };
 use crate::{

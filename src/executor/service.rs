@@ -6,25 +6,37 @@ use tokio::{sync::Mutex, time::timeout};
 use zbus::{Connection, message::Header};
 
 use super::{
-    Context, Rules, announce,
+    Context, Rules,
     answer::{done, json, maybe, maybe_plan_id, packages, plan_id, valid_boot_id},
-    apply, arrival, at_boot,
     calls::{Call, Calls},
-    channel, check, confirm, denied, describe, evidence, gone, hooks,
-    image_plan::{self, ImagePlan},
-    images, old_kernels, outlook, reboot, record, recreate, repair, restore,
-    run::{self, Run},
-    soft, stage, stale, tie, undo, unfinished, verify,
+    channel,
+    container_images::{pull, recreate},
+    cycle::{announce, confirm, hooks},
+    images::{
+        arrival,
+        image_plan::{self, ImagePlan},
+    },
+    lock::gone,
+    packages::{
+        apply, at_boot, check, denied, describe, old_kernels, repair,
+        run::{self, Run},
+        stage, undo, unfinished,
+    },
+    reboot::{evidence, request, soft, stale},
+    workloads::{outlook, record, restore, tie, verify},
 };
 use crate::{
     adapters::{
-        boot_slot::is_on_trial,
+        image_slots::is_on_trial,
         node,
         packages::{plans::Way, progress, snapshot},
     },
     core::{
-        canary::Ripe, channel::paced::Paced, health::HealthReport, hook::Point, plan::PlanId,
-        stale::Report,
+        channel::paced::Paced,
+        cycle::hook::Point,
+        packages::{canary::Ripe, plan::PlanId},
+        reboot::stale::Report,
+        workloads::health::HealthReport,
     },
     dbus::{
         error::Error,
@@ -260,7 +272,7 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let _turn = self.context.moving.lock().await;
-        json(&done(images::pull(&self.context, &self.rules()?).await)?)
+        json(&done(pull::pull(&self.context, &self.rules()?).await)?)
     }
 
     /// Waits for nobody: it is asked while another verb works.
@@ -343,7 +355,7 @@ impl Executor {
             return json(&RebootReport::NotReady { reason });
         }
         if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            if let Some(refused) = done(reboot::packages_forbid(&self.context).await)? {
+            if let Some(refused) = done(request::packages_forbid(&self.context).await)? {
                 return json(&refused);
             }
             return json(&done(image.reboot(bus, &self.context.systemd, boot_id).await)?);
@@ -585,6 +597,6 @@ impl Executor {
         let _call = self.admit(bus, &header).await?;
         let boot_id = valid_boot_id(boot_id)?;
         let _turn = self.workloads.lock().await;
-        json(&done(reboot::reboot(&self.context, boot_id, by_hand).await)?)
+        json(&done(request::reboot(&self.context, boot_id, by_hand).await)?)
     }
 }

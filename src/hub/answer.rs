@@ -9,11 +9,13 @@ use hyper::{
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 
-use crate::adapters::slots::{
-    StoreError, Token,
-    fleetlock::wire::{DUPLICATE, GroupAnswer, HUB_HEADER, Problem, TOKEN_HEADER},
+use crate::{
+    adapters::lock::{
+        StoreError, Token,
+        fleetlock::wire::{DUPLICATE, GroupAnswer, HUB_HEADER, Problem, TOKEN_HEADER},
+    },
+    core::lock::semaphore::SlotsView,
 };
-use crate::core::slots::SlotsView;
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

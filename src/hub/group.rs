@@ -3,23 +3,23 @@
 use hyper::StatusCode;
 use tracing::info;
 
-use super::{answer::Answer, desk::Desk};
+use super::{answer::Answer, handler::Handler};
 use crate::{
     adapters::{
         clock,
-        slots::fleetlock::wire::{ClientParams, GroupAnswer, GroupRequest, NONCE},
+        lock::fleetlock::wire::{ClientParams, GroupAnswer, GroupRequest, NONCE},
     },
-    core::{
+    core::lock::{
         change::{AdminOp, Change},
         history::Entry,
-        slots::{Halt, SlotsView},
+        semaphore::{Halt, SlotsView},
     },
 };
 
 /// Entries of a group's history that are shown, the youngest.
 const LONGEST_HISTORY: usize = 1000;
 
-impl Desk {
+impl Handler {
     /// The group, after a change if there is one.
     pub(super) async fn group(&self, asked: GroupRequest) -> Answer {
         let GroupRequest { client_params: ClientParams { group, .. }, change, history } = asked;
@@ -27,7 +27,7 @@ impl Desk {
         let groups = [group.to_owned()];
         let seen = match self.store.view(&groups).await {
             Ok(mut views) => views.remove(group).unwrap_or_default(),
-            Err(error) => return super::desk::failed(&error),
+            Err(error) => return super::handler::failed(&error),
         };
         let Some(change) = change else {
             let entries = if history { self.store.history(group).await } else { Ok(Vec::new()) };
@@ -37,7 +37,7 @@ impl Desk {
                     entries.drain(..old);
                     shown(seen, entries)
                 }
-                Err(error) => super::desk::failed(&error),
+                Err(error) => super::handler::failed(&error),
             };
         };
         let change = match admissible(change, &seen) {
@@ -56,7 +56,7 @@ impl Desk {
                 );
                 shown(view, Vec::new())
             }
-            Err(error) => super::desk::failed(&error),
+            Err(error) => super::handler::failed(&error),
         }
     }
 }

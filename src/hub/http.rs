@@ -14,10 +14,10 @@ use tracing::debug;
 
 use super::{
     answer::Answer,
-    desk::{Client, Desk},
+    handler::{Client, Handler},
     secrets::Secrets,
 };
-use crate::adapters::slots::fleetlock::wire::{
+use crate::adapters::lock::fleetlock::wire::{
     GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, NAME_HEADER, NONCE_HEADER, PRE_REBOOT,
     STEADY_STATE,
 };
@@ -35,19 +35,19 @@ enum Verb {
 
 /// Answers one request. `patience`: how long its body may take.
 pub(super) async fn serve(
-    desk: Arc<Desk>,
+    handler: Arc<Handler>,
     secrets: Arc<Secrets>,
     patience: Duration,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let answer = answer(desk, &secrets, patience, request).await;
+    let answer = answer(handler, &secrets, patience, request).await;
     debug!(%method, path, kind = answer.kind(), "answered");
     answer.into_response()
 }
 
 async fn answer(
-    desk: Arc<Desk>,
+    handler: Arc<Handler>,
     secrets: &Secrets,
     patience: Duration,
     request: Request<Incoming>,
@@ -57,7 +57,7 @@ async fn answer(
         STEADY_STATE => Verb::Unlock,
         GROUP => Verb::Group,
         "/healthz" if [Method::GET, Method::HEAD].contains(request.method()) => {
-            return desk.health().await;
+            return handler.health().await;
         }
         "/healthz" => return Answer::method("GET"),
         _ => {
@@ -72,9 +72,9 @@ async fn answer(
     // In a task of its own: a client that hangs up does not cut a change of the store in half.
     let served = tokio::spawn(async move {
         match verb {
-            Verb::Lock => desk.lock(client).await,
-            Verb::Unlock => desk.unlock(client).await,
-            Verb::Group => desk.group(asked).await,
+            Verb::Lock => handler.lock(client).await,
+            Verb::Unlock => handler.unlock(client).await,
+            Verb::Group => handler.group(asked).await,
         }
     });
     served.await.unwrap_or_else(|error| {

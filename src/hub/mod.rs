@@ -2,21 +2,21 @@
 //! that shall not reach etcd.
 //!
 //! ```text
-//! connection (TLS) ─► http: path, method, token, header, body ─► desk: one client at a time ─► store
+//! connection (TLS) ─► http: path, method, token, header, body ─► handler: one client at a time ─► store
 //! ```
 //!
 //! It keeps nothing itself: slots, queue and order are the store's, so that any number of instances
 //! may serve one etcd, and agents wait in the same queue.
 
 mod answer;
-mod desk;
 mod group;
+mod handler;
 mod http;
 mod rhythm;
 mod secrets;
 mod server;
 
-pub use desk::{Desk, Rules};
+pub use self::handler::{Handler, Rules};
 pub use secrets::{Secrets, SecretsError};
 pub use server::{Limits, Server};
 
@@ -25,13 +25,13 @@ use std::collections::BTreeMap;
 use tracing::info;
 
 use crate::{
-    adapters::slots::{
+    adapters::lock::{
         SlotStore, StoreError,
         etcd::{Access, EtcdStore},
         local::LocalStore,
     },
     config::hub::{Hub, Store},
-    core::change::{AdminOp, Change},
+    core::lock::change::{AdminOp, Change},
 };
 
 /// The store that the configuration names, with the slots that it gives to groups.

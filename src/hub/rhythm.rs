@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::desk::Rules;
-use crate::adapters::slots::fleetlock::wire::ClientParams;
+use super::handler::Rules;
+use crate::adapters::lock::fleetlock::wire::ClientParams;
 
 /// When each client asked last, and its longest pause.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use super::{desk::Desk, http, secrets::Secrets};
+use super::{handler::Handler, http, secrets::Secrets};
 
 /// What is given to clients, at most.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl Default for Limits {
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
-    desk: Arc<Desk>,
+    handler: Arc<Handler>,
     secrets: watch::Receiver<Arc<Secrets>>,
     limits: Limits,
 }
@@ -52,12 +52,12 @@ impl Server {
     /// Listens at `address`. `secrets` may change; new connections see the newest.
     pub async fn bind(
         address: SocketAddr,
-        desk: Desk,
+        handler: Handler,
         secrets: watch::Receiver<Arc<Secrets>>,
         limits: Limits,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
-        Ok(Self { listener, desk: Arc::new(desk), secrets, limits })
+        Ok(Self { listener, handler: Arc::new(handler), secrets, limits })
     }
 
     /// Where it listens.
@@ -102,15 +102,15 @@ impl Server {
     fn welcome(&self, stream: TcpStream, place: OwnedSemaphorePermit, graceful: &GracefulShutdown) {
         // A hand-off is one small packet each way: do not wait for more.
         let _ = stream.set_nodelay(true);
-        let (desk, secrets) = (Arc::clone(&self.desk), Arc::clone(&self.secrets.borrow()));
+        let (handler, secrets) = (Arc::clone(&self.handler), Arc::clone(&self.secrets.borrow()));
         let (patience, watcher) = (self.limits.patience, graceful.watcher());
         tokio::spawn(async move {
             let _place = place;
             let Some(tls) = secrets.tls.clone() else {
-                return converse(stream, desk, secrets, patience, watcher).await;
+                return converse(stream, handler, secrets, patience, watcher).await;
             };
             match timeout(patience, tls.accept(stream)).await {
-                Ok(Ok(stream)) => converse(stream, desk, secrets, patience, watcher).await,
+                Ok(Ok(stream)) => converse(stream, handler, secrets, patience, watcher).await,
                 Ok(Err(error)) => debug!("no TLS: {error}"),
                 Err(_) => debug!("no TLS within {patience:?}"),
             }
@@ -120,7 +120,7 @@ impl Server {
 
 async fn converse<S>(
     stream: S,
-    desk: Arc<Desk>,
+    handler: Arc<Handler>,
     secrets: Arc<Secrets>,
     patience: Duration,
     watcher: hyper_util::server::graceful::Watcher,
@@ -128,9 +128,11 @@ async fn converse<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |request| {
-        let (desk, secrets) = (Arc::clone(&desk), Arc::clone(&secrets));
+        let (handler, secrets) = (Arc::clone(&handler), Arc::clone(&secrets));
         async move {
-            Ok::<_, std::convert::Infallible>(http::serve(desk, secrets, patience, request).await)
+            Ok::<_, std::convert::Infallible>(
+                http::serve(handler, secrets, patience, request).await,
+            )
         }
     });
     let connection = http1::Builder::new()

@@ -11,9 +11,9 @@ use lockkeeper::{
         clock,
     },
     config::settings::WithoutWayBack,
-    core::progress::Progress,
+    core::cycle::progress::Progress,
     dbus::executor::{ApplyReport, UndoReport},
-    executor::{
+    executor::packages::{
         apply::{against, verify_installed},
         run::transact,
         stage::stage,

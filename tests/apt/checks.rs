@@ -6,7 +6,7 @@ use lockkeeper::{
     adapters::apt::{apt_get::with_our_lists, plans},
     config::settings::WithoutWayBack,
     dbus::executor::ApplyReport,
-    executor::stage::stage,
+    executor::packages::stage::stage,
 };
 
 use crate::{

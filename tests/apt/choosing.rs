@@ -2,12 +2,12 @@
 
 use lockkeeper::{
     config::settings::{NewDependencies, Packages, Phased},
-    core::{
+    core::packages::{
         canary::{Ripe, SCHEMA, Soaking, Verified},
         choice::{KeptBack, Origins},
     },
     dbus::executor::CheckReport,
-    executor::{Rules, check},
+    executor::{Rules, packages::check},
 };
 
 use crate::{
@@ -330,7 +330,9 @@ async fn what_was_chosen_by_rules_is_applied_exactly() {
     let report = debian.with(Origins::Security).await;
     let id = report.plan.unwrap().id;
     let without = lockkeeper::config::settings::WithoutWayBack::Allow;
-    lockkeeper::executor::stage::stage(&debian.system.layout, &id, without).await.unwrap();
+    lockkeeper::executor::packages::stage::stage(&debian.system.layout, &id, without)
+        .await
+        .unwrap();
     apply(&debian.system, &id).await;
     let version = |name: &str| debian.system.version(name);
     assert_eq!([version("base"), version("lib"), version("own")], ["ii 1.0", "ii 1.1", "ii 1.0"]);

@@ -4,9 +4,9 @@ use std::{fs, process::Command};
 
 use lockkeeper::{
     adapters::apt::AptError,
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
     dbus::executor::{Back, PackageDetails, PlanDetails},
-    executor::describe::{changelogs, describe},
+    executor::packages::describe::{changelogs, describe},
 };
 
 use crate::{

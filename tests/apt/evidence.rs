@@ -3,9 +3,9 @@
 use std::{cmp::Ordering, path::Path, process::Command};
 
 use lockkeeper::{
-    adapters::apt::{Layout, version},
-    core::{health::Evidence, plan::PlanId},
-    executor::evidence::reboot_evidence,
+    adapters::{deb_version, layout::Layout},
+    core::{packages::plan::PlanId, workloads::health::Evidence},
+    executor::reboot::evidence::reboot_evidence,
 };
 
 use crate::{
@@ -85,7 +85,7 @@ fn versions_are_ordered_as_dpkg_orders_them() {
                 let compare = ["--compare-versions", a, relation, b];
                 Command::new("dpkg").args(compare).status().unwrap().success()
             };
-            let order = version::compare(a, b);
+            let order = deb_version::compare(a, b);
             assert_eq!(order == Ordering::Less, is("lt"), "{a} {b}");
             assert_eq!(order == Ordering::Equal, is("eq"), "{a} {b}");
         }

@@ -3,8 +3,11 @@
 use std::fs;
 
 use lockkeeper::{
-    adapters::apt::{plans, plans::Way, repository},
-    core::plan::Plan,
+    adapters::apt::{
+        plans::{self, Way},
+        repository,
+    },
+    core::packages::plan::Plan,
     dbus::executor::{ApplyReport, UndoReport},
 };
 

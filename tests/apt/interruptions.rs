@@ -10,9 +10,9 @@ use lockkeeper::{
         plans::{self, Outcome, Way},
         repository,
     },
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
     dbus::executor::ApplyReport,
-    executor::run::transact,
+    executor::packages::run::transact,
 };
 
 use crate::{

@@ -4,9 +4,9 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use lockkeeper::{
     adapters::packages::{self, kernels::Kernels},
-    core::plan::Plan,
+    core::packages::plan::Plan,
     dbus::executor::ApplyReport,
-    executor::{confirm::confirm, old_kernels},
+    executor::{cycle::confirm::confirm, packages::old_kernels},
 };
 
 use crate::{

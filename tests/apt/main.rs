@@ -39,18 +39,22 @@ use archive::{Archive, Package};
 use lockkeeper::{
     adapters::{
         apt::{
-            AptError, Layout,
+            AptError,
             plans::{self, Outcome, Way},
         },
         clock,
+        layout::Layout,
     },
     config::settings::{Packages, Settings, WithoutWayBack},
-    core::{
+    core::packages::{
         choice::Origins,
         plan::{PackageChange, Plan, PlanId},
     },
     dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::{Rules, check, run::transact, stage::stage},
+    executor::{
+        Rules,
+        packages::{check, run::transact, stage::stage},
+    },
 };
 use system::System;
 

@@ -9,7 +9,7 @@ use lockkeeper::{
         packages,
     },
     config::settings::Packages,
-    core::choice::Origins,
+    core::packages::choice::Origins,
     dbus::executor::CheckReport,
 };
 
@@ -173,7 +173,9 @@ async fn the_second_of_two_mirrors_serves_when_the_first_is_dead() {
     let report = check_by(&usual.system.layout, by_site).await.unwrap();
     let plan = report.plan.expect("a plan");
     let without = lockkeeper::config::settings::WithoutWayBack::Allow;
-    lockkeeper::executor::stage::stage(&usual.system.layout, &plan.id, without).await.unwrap();
+    lockkeeper::executor::packages::stage::stage(&usual.system.layout, &plan.id, without)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

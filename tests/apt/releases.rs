@@ -21,16 +21,16 @@ use lockkeeper::{
             release::{self, Release, Set},
             rollout::Rollout,
         },
-        choice::Origins,
-        plan::{Plan, SystemImage},
+        packages::{
+            choice::Origins,
+            plan::{Plan, SystemImage},
+        },
     },
     dbus::executor::{ApplyReport, CheckReport},
     executor::{
-        Rules, apply as verb,
+        Rules,
         channel::{self, Places},
-        check,
-        describe::describe,
-        stage::stage,
+        packages::{apply as verb, check, describe::describe, stage::stage},
     },
 };
 use semver::Version;

@@ -3,9 +3,9 @@
 use lockkeeper::{
     adapters::apt::{plans, repository},
     config::settings::{Packages, Removals, WithoutWayBack},
-    core::plan::Plan,
+    core::packages::plan::Plan,
     dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::stage::stage,
+    executor::packages::stage::stage,
 };
 
 use crate::{

@@ -9,22 +9,27 @@ use std::{
 };
 
 use lockkeeper::{
-    adapters::packages::{
-        Layout, PackageError, durable,
-        plans::{self, Way},
-        snapshot,
+    adapters::{
+        layout::Layout,
+        packages::{
+            PackageError, durable,
+            plans::{self, Way},
+            snapshot,
+        },
     },
     config::settings::{Snapshot, WithoutWayBack},
     core::{
-        health::Evidence,
-        plan::{Plan, PlanId},
+        packages::plan::{Plan, PlanId},
+        workloads::health::Evidence,
     },
     dbus::executor::{ApplyReport, UndoReport},
     executor::{
-        apply::verify_installed,
-        confirm::confirm,
-        evidence::reboot_evidence,
-        stage::{arrange, stage},
+        cycle::confirm::confirm,
+        packages::{
+            apply::verify_installed,
+            stage::{arrange, stage},
+        },
+        reboot::evidence::reboot_evidence,
     },
 };
 

@@ -10,16 +10,17 @@ use std::{
 use lockkeeper::{
     adapters::{
         apt::{
-            AptError, Layout,
+            AptError,
             plans::{self, Outcome, Way},
             repository,
         },
+        layout::Layout,
         packages::way_back::How,
     },
     config::settings::{OnFailure, Packages, WithoutWayBack},
-    core::plan::Plan,
+    core::packages::plan::Plan,
     dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::stage::stage,
+    executor::packages::stage::stage,
 };
 
 use crate::{

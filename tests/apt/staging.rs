@@ -3,15 +3,21 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use lockkeeper::{
-    adapters::apt::{
-        AptError, Layout,
-        plans::{self, Outcome, Way},
-        repository,
+    adapters::{
+        apt::{
+            AptError,
+            plans::{self, Outcome, Way},
+            repository,
+        },
+        layout::Layout,
     },
     config::settings::WithoutWayBack,
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
     dbus::executor::ApplyReport,
-    executor::{confirm::confirm, run::transact, stage::stage},
+    executor::{
+        cycle::confirm::confirm,
+        packages::{run::transact, stage::stage},
+    },
 };
 
 use crate::{apply, archive::Package, files, plan, refused, staged, updated};

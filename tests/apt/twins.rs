@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use lockkeeper::{config::settings::Packages, core::choice::Origins, dbus::executor::CheckReport};
+use lockkeeper::{
+    config::settings::Packages, core::packages::choice::Origins, dbus::executor::CheckReport,
+};
 
 use crate::{
     archive::{Archive, Package},

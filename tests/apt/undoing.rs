@@ -3,14 +3,11 @@
 use std::fs;
 
 use lockkeeper::{
-    adapters::{
-        apt::{Layout, plans},
-        packages::way_back::How,
-    },
+    adapters::{apt::plans, layout::Layout, packages::way_back::How},
     config::settings::WithoutWayBack,
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
     dbus::executor::{ApplyReport, UndoReport},
-    executor::stage::stage,
+    executor::packages::stage::stage,
 };
 
 use crate::{
@@ -253,7 +250,7 @@ async fn a_newer_stage_does_not_take_the_way_back_of_what_is_not_confirmed() {
     assert_eq!(known(&system), before);
 
     // Once confirmed, it makes way.
-    lockkeeper::executor::confirm::confirm(&system.layout, &plan.id).unwrap();
+    lockkeeper::executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
     staged(&system).await;
     assert!(!system.layout.plan(&plan.id).exists());
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use lockkeeper::{
     adapters::{apt::upgrade, packages},
-    core::choice::{Origins, upgrade::NEW_RELEASE},
+    core::packages::choice::{Origins, upgrade::NEW_RELEASE},
     dbus::executor::CheckReport,
 };
 

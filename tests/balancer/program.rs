@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::etcd::{Access, EtcdStore};
-use lockkeeper::adapters::slots::{NodeRecord, SlotStore};
+use lockkeeper::adapters::lock::{
+    NodeRecord, SlotStore,
+    etcd::{Access, EtcdStore},
+};
 
-use crate::etcd::Cluster;
-use crate::wait::eventually;
+use crate::{etcd::Cluster, wait::eventually};
 
 const TEMPLATE: &str = "{{range gets \"/service/*\"}}{{base .Key}}={{.Value}}\n{{end}}";
 

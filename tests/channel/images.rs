@@ -9,13 +9,13 @@ use std::{
 
 use lockkeeper::{
     adapters::{
-        boot_slot::Place,
         channel::{Reason, pieces, remote::Remote},
         clock,
+        image_slots::Place,
         pieces::wire,
     },
-    core::{boot_slot::Name, channel::index::Index, plan::SystemImage},
-    executor::boot_slot::incoming::Incoming,
+    core::{channel::index::Index, images::Name, packages::plan::SystemImage},
+    executor::images::image_slots::incoming::Incoming,
 };
 
 use super::{

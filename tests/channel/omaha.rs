@@ -14,7 +14,7 @@ use lockkeeper::{
             },
             paced::Paced,
         },
-        state::Cause,
+        cycle::state::Cause,
     },
 };
 use semver::Version;

@@ -3,20 +3,23 @@
 use std::{path::Path, time::Duration};
 
 use jiff::civil::{Weekday, date, time};
-use lockkeeper::config::{
-    self, Loaded, Origin, duration,
-    probes::{Probe, Target},
-    rate::Rate,
-    settings::{
-        ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, Phased,
-        Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
+use lockkeeper::{
+    config::{
+        self, Loaded, Origin, duration,
+        probes::{Probe, Target},
+        rate::Rate,
+        settings::{
+            ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure,
+            Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
+        },
+    },
+    core::{
+        fleet::missed::Rules,
+        packages::choice::Origins,
+        reboot::{reboot_kind::Fast, stale::Mode},
+        window::Monthly,
     },
 };
-use lockkeeper::core::choice::Origins;
-use lockkeeper::core::fast::Fast;
-use lockkeeper::core::missed::Rules;
-use lockkeeper::core::stale::Mode;
-use lockkeeper::core::window::Monthly;
 use proptest::prelude::*;
 
 use super::{ETC, Machine, etc};

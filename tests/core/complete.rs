@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper::core::{
+use lockkeeper::core::cycle::{
     event::{Ask, Event, Outcome},
     state::{Cause, Ended, Phase, SupplyTask, Task},
 };

@@ -7,12 +7,14 @@ use std::{
 };
 
 use lockkeeper::core::{
+    cycle::verdict::{Concern, Word},
     doctor::{
         Agent, Facts, Finding, Machine, Mode, Neighbours, Severity, Store, examine, in_trouble,
     },
-    quorum::{Alarm, Cluster, Endpoint, Leader, Member, Place, Status, Unheard},
-    slots::{Slots, SlotsView},
-    verdict::{Concern, Word},
+    lock::{
+        quorum::{Alarm, Cluster, Endpoint, Leader, Member, Place, Status, Unheard},
+        semaphore::{Slots, SlotsView},
+    },
 };
 
 const MIB: u64 = 1 << 20;

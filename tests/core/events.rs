@@ -1,13 +1,14 @@
 //! The columns of the table: every event and every answer, in each variant that matters.
 
 use lockkeeper::core::{
-    effect::EffectId,
-    event::{Again, Ask, Event, Outcome},
-    health::{Awaited, Evidence, HealthReport},
-    plan::Plan,
-    slots::{Slots, SlotsView},
-    state::Accepted,
-    unfinished::Unfinished,
+    cycle::{
+        effect::EffectId,
+        event::{Again, Ask, Event, Outcome},
+        state::Accepted,
+    },
+    lock::semaphore::{Slots, SlotsView},
+    packages::{plan::Plan, unfinished::Unfinished},
+    workloads::health::{Awaited, Evidence, HealthReport},
 };
 
 use crate::support::{CHOICE, NIGHT, done, plan, wall};

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, fs, path::PathBuf};
 
-use lockkeeper::core::{
+use lockkeeper::core::cycle::{
     resume::resume,
     state::{Phase, State, SupplyTask, Task},
     step::{Step, step},

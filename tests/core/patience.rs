@@ -1,11 +1,13 @@
 //! What is still starting has not failed: no time limit, no undo and no reboot interrupts it.
 
 use lockkeeper::core::{
-    event::{Event, Outcome},
-    explain::explain,
-    health::{Awaited, Evidence, HealthReport},
-    state::{Cause, Phase, State, Task},
-    step::{Step, step},
+    cycle::{
+        event::{Event, Outcome},
+        explain::explain,
+        state::{Cause, Phase, State, Task},
+        step::{Step, step},
+    },
+    workloads::health::{Awaited, Evidence, HealthReport},
 };
 
 use crate::support::{

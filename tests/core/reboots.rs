@@ -1,17 +1,19 @@
 //! Nobody's installation is cut in two by a reboot, and reboots have an end.
 
 use lockkeeper::core::{
-    blocker::Blocker,
-    effect::EffectId,
-    event::{Again, Event, Outcome},
-    explain::explain,
-    gate,
-    health::Evidence,
-    policy::Policy,
-    resume::resume,
-    state::{Cause, Job, Phase, State, SupplyTask, Task},
-    step::step,
-    unfinished::Unfinished,
+    cycle::{
+        blocker::Blocker,
+        effect::EffectId,
+        event::{Again, Event, Outcome},
+        explain::explain,
+        gate,
+        policy::Policy,
+        resume::resume,
+        state::{Cause, Job, Phase, State, SupplyTask, Task},
+        step::step,
+    },
+    packages::unfinished::Unfinished,
+    workloads::health::Evidence,
 };
 
 use crate::support::{

@@ -3,18 +3,20 @@
 use std::collections::BTreeMap;
 
 use lockkeeper::core::{
-    effect::EffectId,
-    health::Evidence,
-    plan::PlanId,
-    policy::Policy,
-    reboots::{Arrival, Reboots},
-    slots::{Slots, SlotsView},
-    state::{
-        Cause, Denied, Ended, Failure, HoldOff, Job, Phase, Request, Staged, State, SupplyTask,
-        Task, Undone,
+    cycle::{
+        effect::EffectId,
+        policy::Policy,
+        state::{
+            Cause, Denied, Ended, Failure, HoldOff, Job, Phase, Request, Staged, State, SupplyTask,
+            Task, Undone,
+        },
+        verdict::{Verdict, Word},
     },
+    lock::semaphore::{Slots, SlotsView},
+    packages::plan::PlanId,
+    reboot::reboots::{Arrival, Reboots},
     time::{Mono, Now},
-    verdict::{Verdict, Word},
+    workloads::health::Evidence,
 };
 
 use crate::support::{

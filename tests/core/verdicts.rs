@@ -8,21 +8,23 @@ use std::{
 };
 
 use lockkeeper::core::{
-    choice::{KeptBack, Objection, upgrade::NEW_RELEASE},
+    cycle::{
+        event::Event,
+        explain::{Explanation, explain},
+        invariants::every_wait_has_a_reason,
+        policy::Policy,
+        resume::resume,
+        state::{Cause, HoldOff, Job, Phase, State, SupplyTask, Task},
+        step::step,
+        verdict::{Concern, Verdict, Word},
+    },
     doctor::{Agent, Facts, Finding, Waits, examine, in_trouble},
-    event::Event,
-    explain::{Explanation, explain},
-    health::{Awaited, Evidence},
-    invariants::every_wait_has_a_reason,
-    policy::Policy,
-    reboots::Arrival,
-    resume::resume,
-    slots::{Halt, Holder, Slots, SlotsView},
-    state::{Cause, HoldOff, Job, Phase, State, SupplyTask, Task},
-    step::step,
+    lock::semaphore::{Halt, Holder, Slots, SlotsView},
+    packages::choice::{KeptBack, Objection, upgrade::NEW_RELEASE},
+    reboot::reboots::Arrival,
     time::{Mono, Now},
-    verdict::{Concern, Verdict, Word},
     window::{Freeze, Schedule},
+    workloads::health::{Awaited, Evidence},
 };
 
 use crate::{
@@ -102,12 +104,13 @@ fn idle_cases() -> Vec<Case> {
     let mut checked = quiet(open());
     checked.supply.last_ok = Some(wall(NIGHT - 60));
     let mut checking = quiet(open());
-    checking.supply.task = SupplyTask::Checking { id: lockkeeper::core::effect::EffectId(7) };
+    checking.supply.task =
+        SupplyTask::Checking { id: lockkeeper::core::cycle::effect::EffectId(7) };
     let mut hanging = checking.clone();
     hanging.supply.next_check = Mono(10_000_000 - 7 * 60_000);
     let mut staging = quiet(open());
     staging.supply.task = SupplyTask::Staging {
-        id: lockkeeper::core::effect::EffectId(7),
+        id: lockkeeper::core::cycle::effect::EffectId(7),
         plan: plan(1),
         choice: CHOICE.to_owned(),
     };
@@ -253,12 +256,12 @@ fn phase_cases() -> Vec<Case> {
         case(
             "returning",
             "into service",
-            Phase::Returning { job: p(), ended: lockkeeper::core::state::Ended::Done },
+            Phase::Returning { job: p(), ended: lockkeeper::core::cycle::state::Ended::Done },
         ),
         case(
             "releasing",
             "slot back",
-            Phase::Releasing { job: p(), ended: lockkeeper::core::state::Ended::Done },
+            Phase::Releasing { job: p(), ended: lockkeeper::core::cycle::state::Ended::Done },
         ),
         case("undoing", "web.service", undoing),
         case("failed", "is being halted", failed(false)),
@@ -273,7 +276,7 @@ fn cases() -> Vec<Case> {
 #[test]
 fn each_wait_has_its_word_and_its_sentence() {
     for case in cases() {
-        let policy = lockkeeper::core::policy::Policy {
+        let policy = lockkeeper::core::cycle::policy::Policy {
             act: case.act,
             schedule: case.schedule,
             ..policy("web-1")
@@ -309,7 +312,7 @@ fn what_else_an_admin_should_know_is_said_beside_the_verdict() {
                 image: false,
                 ..Job::default()
             },
-            ended: lockkeeper::core::state::Ended::Done,
+            ended: lockkeeper::core::cycle::state::Ended::Done,
         },
     );
     retrying.task = Task::Later {
@@ -327,7 +330,10 @@ fn what_else_an_admin_should_know_is_said_beside_the_verdict() {
 #[test]
 fn every_state_the_table_reaches_has_a_verdict_that_the_manual_knows() {
     let listed = documented();
-    let check = |state: &State, policy: &lockkeeper::core::policy::Policy, now, name: &str| {
+    let check = |state: &State,
+                 policy: &lockkeeper::core::cycle::policy::Policy,
+                 now,
+                 name: &str| {
         let explanation = explain(state, policy, now);
         assert_eq!(every_wait_has_a_reason(&explanation.verdict), Ok(()), "{name}");
         for verdict in explanation.also.iter().chain([&explanation.verdict]) {

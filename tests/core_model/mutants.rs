@@ -2,16 +2,18 @@
 //! says nothing.
 
 use lockkeeper::core::{
-    effect::{Effect, EffectId},
-    event::{Event, Outcome},
-    health::Evidence,
-    policy::Policy,
-    resume::resume,
-    slots::{Holder, Refusal, Slots},
-    state::{Cause, Ended, Phase, State, SupplyTask, Task},
-    step::{Step, step},
+    cycle::{
+        effect::{Effect, EffectId},
+        event::{Event, Outcome},
+        policy::Policy,
+        resume::resume,
+        state::{Cause, Ended, Phase, State, SupplyTask, Task},
+        step::{Step, step},
+    },
+    lock::semaphore::{Holder, Refusal, Slots},
     time::{BootId, Now},
     window::Schedule,
+    workloads::health::Evidence,
 };
 
 use crate::{

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use lockkeeper::core::{
-    policy::Policy,
-    state::{Request, State},
+    cycle::{
+        policy::Policy,
+        state::{Request, State},
+    },
     window::Schedule,
 };
 

@@ -16,17 +16,23 @@ use std::{
 };
 
 use lockkeeper::{
-    adapters::packages::{
-        Layout, PackageError,
-        plans::{self, Outcome, Way},
+    adapters::{
+        layout::Layout,
+        packages::{
+            PackageError,
+            plans::{self, Outcome, Way},
+        },
     },
     config::settings::{Packages, Settings, WithoutWayBack},
-    core::{
+    core::packages::{
         choice::Origins,
         plan::{Plan, PlanId},
     },
     dbus::executor::CheckReport,
-    executor::{Rules, check, run::transact, stage::stage},
+    executor::{
+        Rules,
+        packages::{check, run::transact, stage::stage},
+    },
 };
 use system::System;
 use tempfile::TempDir;
@@ -96,7 +102,7 @@ fn names<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
 
 /// `alpha 1-1 > 2-1` of each package of a plan.
 fn changes(plan: &Plan) -> Vec<String> {
-    let change = |p: &lockkeeper::core::plan::PackageChange| {
+    let change = |p: &lockkeeper::core::packages::plan::PackageChange| {
         format!("{} {} > {}", p.name, p.from.as_deref().unwrap_or("-"), p.to)
     };
     plan.packages.iter().map(change).collect()

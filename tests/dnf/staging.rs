@@ -10,9 +10,11 @@ use lockkeeper::{
     config::settings::WithoutWayBack,
     dbus::executor::Back,
     executor::{
-        confirm::confirm,
-        describe::{changelogs, describe},
-        stage::stage,
+        cycle::confirm::confirm,
+        packages::{
+            describe::{changelogs, describe},
+            stage::stage,
+        },
     },
 };
 

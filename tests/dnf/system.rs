@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::adapters::packages::Layout;
+use lockkeeper::adapters::layout::Layout;
 use tempfile::TempDir;
 
 use super::{open_dir, repository::Repository, run};

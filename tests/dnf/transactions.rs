@@ -15,8 +15,8 @@ use lockkeeper::{
             progress,
         },
     },
-    core::plan::Plan,
-    executor::apply::verify_installed,
+    core::packages::plan::Plan,
+    executor::packages::apply::verify_installed,
 };
 
 use crate::{

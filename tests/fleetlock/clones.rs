@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::adapters::slots::{SlotStore, StoreError};
-use lockkeeper::core::slots::{Holder, Refusal};
+use lockkeeper::{
+    adapters::lock::{SlotStore, StoreError, local::LocalStore},
+    core::lock::semaphore::{Holder, Refusal},
+};
 
-use crate::etcd::Cluster;
-use crate::hub::{RULES, client, serve};
-use crate::storm::etcd_store;
-use crate::wait::within;
-use crate::wire::{lock, unlock};
+use crate::{
+    etcd::Cluster,
+    hub::{RULES, client, serve},
+    storm::etcd_store,
+    wait::within,
+    wire::{lock, unlock},
+};
 
 const ID: &str = "69d27b356a94476da859461d3a3bc6fd";
 

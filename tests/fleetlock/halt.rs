@@ -4,19 +4,23 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::fleetlock::FleetLockStore;
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::adapters::slots::{SlotStore, StoreError};
-use lockkeeper::core::change::{AdminOp, Change};
-use lockkeeper::core::slots::{Halt, SlotsView};
+use lockkeeper::{
+    adapters::lock::{SlotStore, StoreError, fleetlock::FleetLockStore, local::LocalStore},
+    core::lock::{
+        change::{AdminOp, Change},
+        semaphore::{Halt, SlotsView},
+    },
+};
 use tempfile::TempDir;
 
-use crate::etcd::Cluster;
-use crate::hub::{RULES, client, reach, serve};
-use crate::servers::{Replay, ok};
-use crate::storm::etcd_store;
-use crate::wait::eventually;
-use crate::wire::{HEADER, lock, once, request};
+use crate::{
+    etcd::Cluster,
+    hub::{RULES, client, reach, serve},
+    servers::{Replay, ok},
+    storm::etcd_store,
+    wait::eventually,
+    wire::{HEADER, lock, once, request},
+};
 
 const PAGE: &str = "HTTP/1.1 404 Not Found\r\nContent-Length: 19\r\n\r\n404 page not found\n";
 

@@ -2,18 +2,23 @@
 
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::SlotStore;
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::config::hub::Hub;
-use lockkeeper::core::change::{AdminOp, Change};
-use lockkeeper::core::slots::{Halt, Holder};
-use lockkeeper::hub::{Limits, Rules};
+use lockkeeper::{
+    adapters::lock::{SlotStore, local::LocalStore},
+    config::hub::Hub,
+    core::lock::{
+        change::{AdminOp, Change},
+        semaphore::{Halt, Holder},
+    },
+    hub::{Limits, Rules},
+};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::hub::{RULES, serve, serve_as};
-use crate::wait::{eventually, within};
-use crate::wire::{self, Answer, HEADER, ask, body, connect, lock, once, request, unlock};
+use crate::{
+    hub::{RULES, serve, serve_as},
+    wait::{eventually, within},
+    wire::{self, Answer, HEADER, ask, body, connect, lock, once, request, unlock},
+};
 
 /// A hub over a database; what is behind it; its URL.
 async fn hub() -> (TempDir, SlotStore, String) {

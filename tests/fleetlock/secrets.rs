@@ -3,16 +3,22 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::fleetlock::{FleetLockStore, Server};
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::adapters::slots::{SlotStore, StoreError};
-use lockkeeper::config::hub::{Hub, Tls};
-use lockkeeper::hub::{Limits, Secrets};
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore, StoreError,
+        fleetlock::{FleetLockStore, Server},
+        local::LocalStore,
+    },
+    config::hub::{Hub, Tls},
+    hub::{Limits, Secrets},
+};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use crate::hub::{RULES, reach, serve_as};
-use crate::wire::{HEADER, body, lock, once, request};
+use crate::{
+    hub::{RULES, reach, serve_as},
+    wire::{HEADER, body, lock, once, request},
+};
 
 const TOKEN: &str = "correct-horse-battery-staple";
 

@@ -6,15 +6,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::fleetlock::{FleetLockStore, Server};
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::adapters::slots::{SlotStore, StoreError};
-use lockkeeper::core::slots::{Holder, SlotsView};
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore, StoreError,
+        fleetlock::{FleetLockStore, Server},
+        local::LocalStore,
+    },
+    core::lock::semaphore::{Holder, SlotsView},
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::hub::{RULES, client, reach, serve};
-use crate::wait::within;
+use crate::{
+    hub::{RULES, client, reach, serve},
+    wait::within,
+};
 
 /// airlock: everything else than success is text/plain, ends with a newline, and most of it is 500.
 const AIRLOCK_FULL: &str =
@@ -105,7 +111,7 @@ fn claim() -> Holder {
 /// An acquire; what it told meanwhile: a holder's name, or the text of an error.
 async fn acquire(store: &SlotStore) -> (Result<i64, StoreError>, Vec<String>) {
     let told = Mutex::new(Vec::new());
-    let seen = |news: Result<lockkeeper::core::slots::Views, StoreError>| {
+    let seen = |news: Result<lockkeeper::core::lock::semaphore::Views, StoreError>| {
         let name = |view: SlotsView| view.slots.holders.first().map(|h| h.name.clone());
         let text = match news {
             Ok(mut views) => name(views.remove("web").unwrap()).unwrap_or_default(),

@@ -4,16 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::SlotStore;
-use lockkeeper::adapters::slots::etcd::{Access, EtcdStore};
-use lockkeeper::adapters::slots::local::LocalStore;
-use lockkeeper::core::change::{AdminOp, Change};
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore,
+        etcd::{Access, EtcdStore},
+        local::LocalStore,
+    },
+    core::lock::change::{AdminOp, Change},
+};
 use tokio::task::JoinSet;
 
-use crate::etcd::Cluster;
-use crate::hub::{RULES, serve};
-use crate::wait::within;
-use crate::wire::{HEADER, ask, body, connect, request};
+use crate::{
+    etcd::Cluster,
+    hub::{RULES, serve},
+    wait::within,
+    wire::{HEADER, ask, body, connect, request},
+};
 
 const CLIENTS: usize = 100;
 const MAX: u32 = 3;
@@ -148,8 +154,7 @@ async fn a_restarted_hub_knows_slots_and_queue_again() {
 
 /// One poll without a server, whose connections would keep the database open.
 async fn poll(store: &SlotStore, id: &str) -> u16 {
-    use lockkeeper::adapters::slots::poll::Polled;
-    use lockkeeper::core::slots::Holder;
+    use lockkeeper::{adapters::lock::poll::Polled, core::lock::semaphore::Holder};
     let claim = Holder {
         node: id.to_owned(),
         name: id.to_owned(),

@@ -16,7 +16,7 @@ use lockkeeper::{
             publisher::{Lifetimes, Publisher},
         },
         clock,
-        slots::{
+        lock::{
             fleetlock::wire::{LONGEST_GROUP, LONGEST_ID, Problem, Request},
             parse_slots,
         },
@@ -31,10 +31,10 @@ use lockkeeper::{
             omaha::response::{Offer, Response},
             release::Release,
         },
-        choice::Distribution,
-        health::Evidence,
-        slots::is_group_name,
+        lock::semaphore::is_group_name,
+        packages::choice::Distribution,
         template::{Keys, Template, Value},
+        workloads::health::Evidence,
     },
 };
 use semver::Version;

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::{SlotStore, StoreError};
-use lockkeeper::core::change::AdminOp;
-use lockkeeper::core::slots::Halt;
+use lockkeeper::{
+    adapters::lock::{SlotStore, StoreError},
+    core::lock::{change::AdminOp, semaphore::Halt},
+};
 use tokio::time::sleep;
 
-use crate::agent::{by_admin, claim, insist, name, store};
-use crate::plan::Deed;
-use crate::round::{Done, Scene};
-use crate::scribe::Scribe;
-use crate::trace::Intent;
+use crate::{
+    agent::{by_admin, claim, insist, name, store},
+    plan::Deed,
+    round::{Done, Scene},
+    scribe::Scribe,
+    trace::Intent,
+};
 
 /// A node id that only an admin locks.
 const HAND: &str = "by-hand";

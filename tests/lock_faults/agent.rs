@@ -7,17 +7,25 @@ use std::task::Poll;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::adapters::slots::etcd::{Access, EtcdStore};
-use lockkeeper::adapters::slots::{SlotStore, StoreError, Token};
-use lockkeeper::core::change::{AdminOp, Change};
-use lockkeeper::core::slots::Holder;
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore, StoreError, Token,
+        etcd::{Access, EtcdStore},
+    },
+    core::lock::{
+        change::{AdminOp, Change},
+        semaphore::Holder,
+    },
+};
 use tokio::time::sleep;
 
-use crate::plan::{Fate, Life, Moment, Trouble, Turn};
-use crate::proxy::{Fault, Proxy, Road};
-use crate::round::Scene;
-use crate::scribe::Scribe;
-use crate::trace::Intent;
+use crate::{
+    plan::{Fate, Life, Moment, Trouble, Turn},
+    proxy::{Fault, Proxy, Road},
+    round::Scene,
+    scribe::Scribe,
+    trace::Intent,
+};
 
 /// What a call may take at one member.
 const DEADLINE: Duration = Duration::from_millis(400);

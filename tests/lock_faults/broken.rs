@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use lockkeeper::core::slots::{Halt, Slots, Ticket};
+use lockkeeper::core::lock::semaphore::{Halt, Slots, Ticket};
 
-use crate::agent::claim;
-use crate::trace::{Change, Checked, Intent, Rules, Trace, Violation, check, intent_key};
+use crate::{
+    agent::claim,
+    trace::{Change, Checked, Intent, Rules, Trace, Violation, check, intent_key},
+};
 
 const PREFIX: &str = "/p";
 const LEASE: i64 = 7;

@@ -1,11 +1,15 @@
 //! The model's values as the program's own: what the real decisions and the real promises work on.
 
 use jiff::Timestamp;
-use lockkeeper::core::slots::{Halt, Holder, Slots, Ticket as RealTicket};
-use lockkeeper::core::turn::{GroupLook, Place};
+use lockkeeper::core::lock::{
+    semaphore::{Halt, Holder, Slots, Ticket as RealTicket},
+    turn::{GroupLook, Place},
+};
 
-use crate::store::{Cast, Group, Proc, Store, Ticket};
-use crate::trace::fleet::{self, Fleet, Seat};
+use crate::{
+    store::{Cast, Group, Proc, Store, Ticket},
+    trace::fleet::{self, Fleet, Seat},
+};
 
 /// The ticket under the node id of a process.
 pub fn ticket_of<'a>(cast: &Cast, group: &'a Group, p: Proc) -> Option<&'a Ticket> {

@@ -3,12 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper::core::slots::Holder;
-use lockkeeper::core::turn::{Awaited, GroupLook, Look, Step, Waiting};
+use lockkeeper::core::lock::{
+    semaphore::Holder,
+    turn::{Awaited, GroupLook, Look, Step, Waiting},
+};
 
-use crate::real;
-use crate::store::{Cast, Group, Landed, Mutant, Proc, Seen, Store, Write};
-use crate::trace;
+use crate::{
+    real,
+    store::{Cast, Group, Landed, Mutant, Proc, Seen, Store, Write},
+    trace,
+};
 
 /// Where a process is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper::core::{
+    lock::semaphore::{Halt, Holder, Slots, SlotsView},
     migrate::{Here, Move, Source, plan},
-    slots::{Halt, Holder, Slots, SlotsView},
 };
 
 const ROOT: &str = "/coreos.com/updateengine/rebootlock/semaphore";

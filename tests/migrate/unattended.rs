@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Output};
 
 use lockkeeper::{
     config::settings::{Battery, Metered, OldKernels, Settings, Strategy, Users},
-    core::choice::{Candidate, Distribution, Release, Rules},
+    core::packages::choice::{Candidate, Distribution, Release, Rules},
 };
 use serde_json::Value;
 use tempfile::TempDir;

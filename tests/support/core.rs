@@ -9,12 +9,14 @@ use jiff::{
     tz::TimeZone,
 };
 use lockkeeper::core::{
-    effect::{Effect, EffectId},
-    event::{Event, Outcome},
-    plan::{PackageChange, Plan, PlanId, SystemImage},
-    policy::Policy,
-    state::{Job, Phase, Staged, State, Task},
-    step::Step,
+    cycle::{
+        effect::{Effect, EffectId},
+        event::{Event, Outcome},
+        policy::Policy,
+        state::{Job, Phase, Staged, State, Task},
+        step::Step,
+    },
+    packages::plan::{PackageChange, Plan, PlanId, SystemImage},
     time::{BootId, Mono, Now},
     window::{Schedule, Window},
 };

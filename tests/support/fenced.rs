@@ -1,10 +1,10 @@
-//! Real etcd that asks for certificates and users, and the papers to get in with.
+//! Real etcd that asks for certificates and users, and the certificates to get in with.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::etcd::Access;
+use lockkeeper::adapters::lock::etcd::Access;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -26,7 +26,7 @@ pub struct Authority {
 
 /// A certificate and its key.
 #[derive(Clone)]
-pub struct Papers {
+pub struct Certificates {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
@@ -58,8 +58,8 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// Papers for `name`, good for servers at `hosts` and for clients, up to a year.
-    pub fn issue(&self, name: &str, hosts: &[&str], until: i32) -> Papers {
+    /// Certificates for `name`, good for servers at `hosts` and for clients, up to a year.
+    pub fn issue(&self, name: &str, hosts: &[&str], until: i32) -> Certificates {
         let mut params = named(name, until);
         params.subject_alt_names =
             CertificateParams::new(hosts.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>())
@@ -70,10 +70,10 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         let path = |ending: &str| self.path(&format!("{name}-{until}.{ending}"));
-        let papers = Papers { cert: path("crt"), key: path("key") };
-        std::fs::write(&papers.cert, cert.pem()).unwrap();
-        std::fs::write(&papers.key, key.serialize_pem()).unwrap();
-        papers
+        let certificates = Certificates { cert: path("crt"), key: path("key") };
+        std::fs::write(&certificates.cert, cert.pem()).unwrap();
+        std::fs::write(&certificates.key, key.serialize_pem()).unwrap();
+        certificates
     }
 }
 
@@ -116,14 +116,14 @@ impl Fenced {
         fenced
     }
 
-    /// One member that shows `papers`.
-    pub async fn showing(ca: Authority, papers: &Papers) -> Self {
+    /// One member that shows `certificates`.
+    pub async fn showing(ca: Authority, certificates: &Certificates) -> Self {
         let asks = Asks::default();
-        let cluster = Cluster::fenced(1, |_| fence(papers, &ca, asks)).await;
+        let cluster = Cluster::fenced(1, |_| fence(certificates, &ca, asks)).await;
         Self { cluster, ca, asks }
     }
 
-    /// All the papers that are asked for.
+    /// All the certificates that are asked for.
     pub fn access(&self) -> Access {
         let mut access = Access {
             ca_file: Some(self.ca.file()),
@@ -131,7 +131,7 @@ impl Fenced {
         };
         if self.asks.certificate {
             // A name that is no user: the password is what counts.
-            access = with_papers(access, &self.ca.issue("some-machine", &[], VALID));
+            access = with_certificates(access, &self.ca.issue("some-machine", &[], VALID));
         }
         if self.asks.user {
             access = with_user(access, "agent", &self.password_file("agent"));
@@ -185,8 +185,12 @@ impl Fenced {
 }
 
 /// The same access with another client certificate.
-pub fn with_papers(access: Access, papers: &Papers) -> Access {
-    Access { cert_file: Some(papers.cert.clone()), key_file: Some(papers.key.clone()), ..access }
+pub fn with_certificates(access: Access, certificates: &Certificates) -> Access {
+    Access {
+        cert_file: Some(certificates.cert.clone()),
+        key_file: Some(certificates.key.clone()),
+        ..access
+    }
 }
 
 /// The same access as another user.
@@ -194,7 +198,7 @@ pub fn with_user(access: Access, user: &str, password_file: &Path) -> Access {
     Access { user: Some(user.to_owned()), password_file: Some(password_file.to_owned()), ..access }
 }
 
-fn fence(server: &Papers, ca: &Authority, asks: Asks) -> Fence {
+fn fence(server: &Certificates, ca: &Authority, asks: Asks) -> Fence {
     let path = |path: &Path| path.to_str().unwrap().to_owned();
     let mut args = vec!["--cert-file".to_owned(), path(&server.cert)];
     args.extend(["--key-file".to_owned(), path(&server.key)]);

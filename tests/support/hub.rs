@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkeeper::adapters::slots::SlotStore;
-use lockkeeper::adapters::slots::fleetlock::{FleetLockStore, Server as Reach};
-use lockkeeper::config::hub::Hub;
-use lockkeeper::hub::{Desk, Limits, Rules, Secrets, Server};
+use lockkeeper::{
+    adapters::lock::{
+        SlotStore,
+        fleetlock::{FleetLockStore, Server as Reach},
+    },
+    config::hub::Hub,
+    hub::{Handler, Limits, Rules, Secrets, Server},
+};
 use tokio::sync::watch;
 
 /// Rules under which nothing has to be waited for.
@@ -25,7 +29,7 @@ pub async fn serve(store: SlotStore, rules: Rules) -> String {
 pub async fn serve_as(store: SlotStore, rules: Rules, hub: &Hub, limits: Limits) -> String {
     let (_publish, secrets) = watch::channel(Arc::new(Secrets::load(hub).unwrap()));
     let address = "127.0.0.1:0".parse().unwrap();
-    let server = Server::bind(address, Desk::new(store, rules), secrets, limits).await.unwrap();
+    let server = Server::bind(address, Handler::new(store, rules), secrets, limits).await.unwrap();
     let address = server.address().unwrap();
     tokio::spawn(server.run(std::future::pending()));
     let scheme = if hub.tls.is_some() { "https" } else { "http" };

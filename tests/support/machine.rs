@@ -2,12 +2,11 @@
 #![allow(dead_code)] // each test program uses a part of it
 
 use lockkeeper::core::{
-    effect::Effect,
-    event::Outcome,
-    fast,
-    health::{Evidence, HealthReport},
-    plan::{Plan, PlanId},
+    cycle::{effect::Effect, event::Outcome},
+    packages::plan::{Plan, PlanId},
+    reboot::reboot_kind,
     time::BootId,
+    workloads::health::{Evidence, HealthReport},
 };
 
 use crate::support;
@@ -202,7 +201,7 @@ impl Machine {
 
     /// Its id.
     pub fn boot_id(&self) -> BootId {
-        fast::boot(&support::boot(self.boot).0, self.soft.into())
+        reboot_kind::boot(&support::boot(self.boot).0, self.soft.into())
     }
 
     /// The unit that runs ends. True: the machine boots again after it.

@@ -5,11 +5,13 @@
 use std::rc::Rc;
 
 use lockkeeper::core::{
-    effect::{Effect, EffectId},
-    slots::Halt,
-    state::{Job, Phase, State, SupplyTask, Task},
+    cycle::{
+        effect::{Effect, EffectId},
+        state::{Job, Phase, State, SupplyTask, Task},
+        verdict::{Verdict, Word},
+    },
+    lock::semaphore::Halt,
     time::{BootId, Mono, Now},
-    verdict::{Verdict, Word},
 };
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::adapters::apt::Layout;
+use lockkeeper::adapters::layout::Layout;
 use tempfile::TempDir;
 
 use super::archive::{Archive, open_dir, run};

@@ -20,12 +20,14 @@ mod promises;
 use std::{cell::Cell, rc::Rc};
 
 use lockkeeper::core::{
-    effect::{Effect, EffectId},
-    event::{Ask, Event, Outcome},
-    policy::Policy,
-    slots::{Holder, Refusal, Slots},
-    state::State,
-    step::Step,
+    cycle::{
+        effect::{Effect, EffectId},
+        event::{Ask, Event, Outcome},
+        policy::Policy,
+        state::State,
+        step::Step,
+    },
+    lock::semaphore::{Holder, Refusal, Slots},
     time::{BootId, Mono, Now},
 };
 
@@ -51,8 +53,8 @@ impl Rules {
     /// Those of the program.
     pub fn real() -> Self {
         Self {
-            step: lockkeeper::core::step::step,
-            resume: lockkeeper::core::resume::resume,
+            step: lockkeeper::core::cycle::step::step,
+            resume: lockkeeper::core::cycle::resume::resume,
             admit: |slots, claim| slots.admit(claim, 0),
             held: |held| held,
         }

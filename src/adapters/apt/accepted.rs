@@ -3,7 +3,8 @@
 
 use std::{fs, path::Path};
 
-use super::{AptError, Layout, apt_get, durable, targets::Target};
+use super::{AptError, apt_get, durable, targets::Target};
+use crate::adapters::layout::Layout;
 
 /// The files that an archive speaks of itself in.
 const FILES: [&str; 3] = ["InRelease", "Release", "Release.gpg"];

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{AptError, Layout, config, durable};
-use crate::adapters::command::Command;
+use super::{AptError, config, durable};
+use crate::adapters::{command::Command, layout::Layout};
 
 /// Seconds apt waits for dpkg's lock; a race only, the long wait is [`super::locks`]'.
 const LOCK_SECS: u32 = 120;

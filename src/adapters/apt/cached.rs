@@ -7,8 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, Layout, durable, repository::deb_path};
-use crate::{adapters::command::Command, core::plan::PackageChange};
+use super::{AptError, durable, repository::deb_path};
+use crate::{
+    adapters::{command::Command, layout::Layout},
+    core::packages::plan::PackageChange,
+};
 
 /// Puts those that the cache has into the archives of `dir`, by a hard link; answers which.
 pub async fn link(

@@ -1,7 +1,10 @@
 //! What is new in a package of a plan: its changelog, down to the version that is installed.
 
-use super::{AptError, Layout, apt_get, repository};
-use crate::core::plan::{PackageChange, PlanId};
+use super::{AptError, apt_get, repository};
+use crate::{
+    adapters::layout::Layout,
+    core::packages::plan::{PackageChange, PlanId},
+};
 
 /// A package may have a long past; nobody reads more of it.
 const MOST: usize = 64 * 1024;
@@ -60,7 +63,7 @@ fn news(text: &str, from: Option<&str>) -> String {
         let version = line.split_once(" (").and_then(|(_, rest)| rest.split_once(')'));
         let heads = !line.starts_with(' ') && version.is_some();
         let old = version.is_some_and(|(version, _)| {
-            from.is_some_and(|from| super::version::compare(version, from).is_le())
+            from.is_some_and(|from| crate::adapters::deb_version::compare(version, from).is_le())
         });
         if (heads && old) || kept.len() > MOST {
             break;

@@ -4,7 +4,8 @@
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-use super::{AptError, Layout, apt_get, durable, targets::Target};
+use super::{AptError, apt_get, durable, targets::Target};
+use crate::adapters::layout::Layout;
 
 /// The file; there is none before the first check.
 #[must_use]

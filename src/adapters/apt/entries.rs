@@ -6,8 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, Layout, apt_get, durable};
-use crate::adapters::command::Command;
+use super::{AptError, apt_get, durable};
+use crate::adapters::{command::Command, layout::Layout};
 
 /// A file of sources, and the place of an entry in it: a line, or the number of a stanza.
 pub(super) type Entry = (String, usize);

@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use super::Layout;
-use crate::core::{fast, health::Evidence};
+use crate::{
+    adapters::layout::Layout,
+    core::{reboot::reboot_kind, workloads::health::Evidence},
+};
 
 /// `/run/reboot-required`, and who asks in it.
 #[must_use]
@@ -51,7 +53,7 @@ fn requested(packages: &str) -> Vec<String> {
     if names.is_empty() {
         return vec!["/run/reboot-required is there".to_owned()];
     }
-    names.into_iter().map(fast::package_asks).collect()
+    names.into_iter().map(reboot_kind::package_asks).collect()
 }
 
 #[cfg(test)]

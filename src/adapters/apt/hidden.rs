@@ -11,8 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, Layout, apt_get, durable, status};
-use crate::adapters::command::Command;
+use super::{AptError, apt_get, durable, status};
+use crate::adapters::{command::Command, layout::Layout};
 
 /// Versions that apt must not see as candidates, and packages that it must leave as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

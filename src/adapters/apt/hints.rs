@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use super::{AptError, Layout, apt_get, entries};
-use crate::adapters::{node, readable};
+use super::{AptError, apt_get, entries};
+use crate::adapters::{layout::Layout, node, readable};
 
 /// How the different versions of apt say that they have no key.
 const NO_KEY: [&str; 5] = [

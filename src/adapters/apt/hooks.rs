@@ -3,8 +3,11 @@
 
 use std::{fs::File, path::Path, process::ExitStatus};
 
-use super::{AptError, Layout, apt_get};
-use crate::{adapters::command::Command, observe::logging::chain};
+use super::{AptError, apt_get};
+use crate::{
+    adapters::{command::Command, layout::Layout},
+    observe::logging::chain,
+};
 
 /// Runs a dpkg that changes packages, between the hooks. What those say goes into the log, and stops nothing: whatever
 /// dpkg is called for here has begun already, and has to come to its end.

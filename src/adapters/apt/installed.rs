@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeMap, fs};
 
-use super::{AptError, Layout, apt_get, removals, simulation, version::compare};
-use crate::core::plan::{PackageChange, Plan, Removal};
+use super::{AptError, apt_get, removals, simulation};
+use crate::{
+    adapters::{deb_version::compare, layout::Layout},
+    core::packages::plan::{PackageChange, Plan, Removal},
+};
 
 const FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
                       ${db:Status-Eflag}\t${Installed-Size}\n";
@@ -200,7 +203,7 @@ pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::plan::testing::{change, plan};
+    use crate::core::packages::plan::testing::{change, plan};
 
     const BOOKWORM: &str = include_str!("../../../tests/fixtures/apt/debian-12/dpkg-query.txt");
 

@@ -7,9 +7,10 @@ use std::{fs::File, path::PathBuf, time::Duration};
 
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
-use super::{AptError, Layout};
+use super::AptError;
 use crate::adapters::{
     clock,
+    layout::Layout,
     packages::locks::{is_free, open, who_holds},
 };
 

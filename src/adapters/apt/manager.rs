@@ -5,21 +5,23 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 
 use super::{
-    AptError, Layout, apt_get, changelog, flag, installed, old_kernels, overrides, owners,
+    AptError, apt_get, changelog, flag, installed, old_kernels, overrides, owners,
     plans::{Outcome, Way},
     refresh, repair, repository, resolve, sources, space, stage, transaction, uncommitted, undo,
     upgrade,
 };
 use crate::{
     adapters::{
-        kernel, microcode,
-        packages::{Answer, Condition, News, PackageManager, Resolved, Wish, snapshot},
+        kernel,
+        layout::Layout,
+        microcode,
+        packages::{Answer, Condition, News, PackageManager, Resolved, Wanted, snapshot},
     },
     config::settings::{Snapshot, WithoutWayBack},
     core::{
-        health::{Evidence, combine},
-        plan::{PackageChange, Plan, PlanId},
-        verdict::Verdict,
+        cycle::verdict::Verdict,
+        packages::plan::{PackageChange, Plan, PlanId},
+        workloads::health::{Evidence, combine},
     },
     observe::logging::chain,
 };
@@ -49,7 +51,7 @@ impl<'l> Apt<'l> {
 }
 
 impl PackageManager for Apt<'_> {
-    fn check<'a>(&'a self, wish: &'a Wish) -> Answer<'a, Resolved> {
+    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
         let check = async move {
             let mut rules = wish.rules(self.layout)?;
             let archives = wish.release.as_ref().map_or(&[][..], |release| &release.archives);
@@ -147,7 +149,7 @@ impl PackageManager for Apt<'_> {
     }
 
     fn is_newer(&self, version: &str, than: &str) -> bool {
-        super::version::compare(version, than).is_gt()
+        crate::adapters::deb_version::compare(version, than).is_gt()
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {

@@ -10,7 +10,6 @@
 //! - Exit codes lie (`dpkg --audit`, `apt-get check`); what counts is dpkg's own record afterwards.
 
 mod accepted;
-mod alone;
 pub mod apt_get;
 mod cached;
 pub mod changelog;
@@ -23,7 +22,7 @@ pub mod hidden;
 mod hints;
 mod hooks;
 pub mod installed;
-mod kept;
+pub mod kept_back;
 pub mod locks;
 mod manager;
 pub mod old_kernels;
@@ -50,8 +49,7 @@ mod uncommitted;
 pub mod undo;
 pub mod upgrade;
 pub mod uris;
-pub mod version;
 pub mod way_back;
 
-pub use super::packages::{Layout, PackageError as AptError, durable, plans, progress};
+pub use super::packages::{PackageError as AptError, durable, plans, progress};
 pub use manager::Apt;

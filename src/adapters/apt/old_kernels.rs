@@ -6,19 +6,20 @@
 use std::{fs, time::Duration};
 
 use super::{
-    AptError, Layout, apt_get, control, durable, hooks,
+    AptError, apt_get, control, durable, hooks,
     installed::{self, Installed},
-    locks, plans, repair, repository, simulation,
-    simulation::Simulation,
-    sources, space, version,
+    locks, plans, repair, repository,
+    simulation::{self, Simulation},
+    sources, space,
 };
 use crate::{
     adapters::{
         command::{Command, Finished},
-        kernel,
+        deb_version, kernel,
+        layout::Layout,
         packages::{kernels::Kernels, log::Log},
     },
-    core::{old_kernels, plan::Plan},
+    core::packages::{old_kernels, plan::Plan},
 };
 
 const DOING: &str = "removing old kernels";
@@ -151,7 +152,7 @@ async fn kept(
     let there = have.iter().filter(|have| !have.is_gone()).map(|have| have.name.as_str());
     let kernels = there.chain(brought.iter().copied()).filter(|name| space::is_kernel(name));
     let releases = kernels.filter_map(kernel::release_of);
-    let newest = releases.max_by(|a, b| version::compare(a, b)).map(str::to_owned);
+    let newest = releases.max_by(|a, b| deb_version::compare(a, b)).map(str::to_owned);
     let running = kernel::running_release();
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
 }

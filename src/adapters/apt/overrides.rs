@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use super::Layout;
+use crate::adapters::layout::Layout;
 
 /// The sentence about the first such line.
 #[must_use]

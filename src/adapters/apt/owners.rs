@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{AptError, Layout, apt_get};
+use super::{AptError, apt_get};
+use crate::adapters::layout::Layout;
 
 /// The packages that have these files, by file. What no package has is left out.
 pub async fn owners(

@@ -4,11 +4,14 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use super::{
-    AptError, Layout, hidden,
+    AptError, hidden,
     installed::{self, Installed},
-    releases, version,
+    releases,
 };
-use crate::core::choice::{KeptBack, Objection};
+use crate::{
+    adapters::{deb_version, layout::Layout},
+    core::packages::choice::{KeptBack, Objection},
+};
 
 /// What would be an update if nobody had said anything about the package, and is none. Pins on whole
 /// archives count: what is only in an archive that is not preferred is no update.
@@ -22,7 +25,7 @@ pub(super) async fn find(layout: &Layout) -> Result<Vec<KeptBack>, AptError> {
     let names: BTreeSet<String> = have.iter().map(|p| format!("{}:{}", p.name, p.arch)).collect();
     let known = releases::look_up(layout, names.into_iter()).await?;
     let update = |have: &&Installed| {
-        let newer = |candidate: &&str| version::compare(candidate, &have.version).is_gt();
+        let newer = |candidate: &&str| deb_version::compare(candidate, &have.version).is_gt();
         let version = known.unpinned(&have.name, &have.arch).filter(newer)?;
         if known.candidate(&have.name, &have.arch).is_some_and(|pinned| newer(&pinned)) {
             return None;

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AptError, Layout, accepted, apt_get, config, durable,
+    AptError, accepted, apt_get, config, durable,
     entries::{self, Entry},
     hints, sources,
     targets::{self, Known, Target},
@@ -22,12 +22,13 @@ use crate::{
     adapters::{
         clock,
         command::{Command, Finished},
+        layout::Layout,
         packages::file_system::mount_point,
         state_file,
     },
     core::{
-        choice::Rules,
-        verdict::{Verdict, Word},
+        cycle::verdict::{Verdict, Word},
+        packages::choice::Rules,
     },
 };
 

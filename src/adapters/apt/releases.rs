@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{AptError, Layout, apt_get, sources, targets};
-use crate::core::choice::{Release, upgrade::Source};
+use super::{AptError, apt_get, sources, targets};
+use crate::{
+    adapters::layout::Layout,
+    core::packages::choice::{Release, upgrade::Source},
+};
 
 /// The priority of what is installed: archives below it have no updates.
 const INSTALLED: i32 = 100;

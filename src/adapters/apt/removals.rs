@@ -1,12 +1,12 @@
 //! Packages that go for an update.
 
 use super::{
-    AptError, Layout, apt_get,
+    AptError, apt_get,
     installed::{self, Installed},
 };
 use crate::{
-    adapters::kernel,
-    core::{
+    adapters::{kernel, layout::Layout},
+    core::packages::{
         choice::Rules,
         plan::Removal,
         removal::{self, Removable},

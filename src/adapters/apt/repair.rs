@@ -3,14 +3,17 @@
 use std::{fs, fs::File, os::unix::fs::MetadataExt, time::Duration};
 
 use super::{
-    AptError, Layout, apt_get, hooks,
+    AptError, apt_get, hooks,
     installed::{self, Installed},
     locks,
     repository::{self, Repository},
 };
-use crate::adapters::packages::{
-    condition::{Broken, Changed, Condition, at_work},
-    log::Log,
+use crate::adapters::{
+    layout::Layout,
+    packages::{
+        condition::{Broken, Changed, Condition, at_work},
+        log::Log,
+    },
 };
 
 /// Has dpkg something unfinished? Its journal and the *output* of its audit tell; the exit code of

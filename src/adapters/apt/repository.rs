@@ -13,13 +13,12 @@ use std::{
 use sha2::{Digest, Sha256};
 
 use super::{
-    AptError, Layout, apt_get, control, durable, installed, removals,
+    AptError, apt_get, control, durable, installed, removals,
     simulation::{self, Simulation},
-    version,
 };
 use crate::{
-    adapters::command::Command,
-    core::plan::{PackageChange, Plan, PlanId, Removal, hex},
+    adapters::{command::Command, deb_version, layout::Layout},
+    core::packages::plan::{PackageChange, Plan, PlanId, Removal, hex},
 };
 
 /// A flat repository: of what a plan brings, or of what leads back from it.
@@ -180,7 +179,7 @@ pub fn needed_by(index: &str, name: &str) -> Vec<String> {
 pub fn goes_back(packages: &[PackageChange]) -> bool {
     packages.iter().any(|package| {
         let from = package.from.as_ref();
-        from.is_some_and(|from| version::compare(from, &package.to).is_gt())
+        from.is_some_and(|from| deb_version::compare(from, &package.to).is_gt())
     })
 }
 
@@ -277,7 +276,7 @@ fn source(dir: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::plan::testing;
+    use crate::core::packages::plan::testing;
 
     fn plan() -> Plan {
         let change = |name: &str, arch: &str, to: &str| PackageChange {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    AptError, Layout, apt_get,
+    AptError, apt_get,
     hidden::{self, Hidden},
-    kept,
+    kept_back::reasons,
     releases::{self, Known},
     removals,
     simulation::{self, Install, Simulation},
@@ -13,12 +13,14 @@ use super::{
     uris::{self, Uri},
 };
 use crate::{
-    adapters::packages::Resolved,
+    adapters::{layout::Layout, packages::Resolved},
     config::settings::Phased,
     core::{
         channel::allowed::Allowed,
-        choice::{Candidate, Objection, Rules},
-        plan::{PackageChange, Plan},
+        packages::{
+            choice::{Candidate, Objection, Rules},
+            plan::{PackageChange, Plan},
+        },
     },
 };
 
@@ -74,7 +76,7 @@ pub async fn resolve(
         search.look_again(layout, phased).await?;
         most *= 2;
     };
-    Ok(Resolved { plan, kept_back: kept::explain(layout, rules, &search, phased).await? })
+    Ok(Resolved { plan, kept_back: reasons::explain(layout, rules, &search, phased).await? })
 }
 
 async fn plan(layout: &Layout, found: &Simulation) -> Result<Option<Plan>, AptError> {

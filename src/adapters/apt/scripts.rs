@@ -5,8 +5,11 @@
 
 use std::{fs, path::Path};
 
-use super::{AptError, Layout, durable};
-use crate::core::plan::{PackageChange, PlanId};
+use super::{AptError, durable};
+use crate::{
+    adapters::layout::Layout,
+    core::packages::plan::{PackageChange, PlanId},
+};
 
 /// Those that run when a version is left, for another or for good.
 const LEAVING: [&str; 2] = ["prerm", "postrm"];

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{AptError, control, installed};
 use crate::{
-    adapters::{command::Command, packages::Layout},
+    adapters::{command::Command, layout::Layout},
     core::channel::release::Package,
 };
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{AptError, version};
+use super::AptError;
+use crate::adapters::deb_version;
 
 /// One `Inst` line.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +24,7 @@ impl Install {
     /// It would replace a newer version.
     #[must_use]
     pub fn is_downgrade(&self) -> bool {
-        self.from.as_ref().is_some_and(|from| version::compare(from, &self.to).is_gt())
+        self.from.as_ref().is_some_and(|from| deb_version::compare(from, &self.to).is_gt())
     }
 }
 

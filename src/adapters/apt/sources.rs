@@ -2,8 +2,11 @@
 
 use std::{fs, io};
 
-use super::{AptError, Layout, apt_get, durable};
-use crate::{adapters::command::Finished, core::channel::archive::Archive};
+use super::{AptError, apt_get, durable};
+use crate::{
+    adapters::{command::Finished, layout::Layout},
+    core::channel::archive::Archive,
+};
 
 /// At most this many sources are named in an error; the rest are counted.
 const NAMED: usize = 3;

@@ -7,15 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    AptError, Layout, apt_get, control, installed, old_kernels, plans, simulation, way_back,
-};
+use super::{AptError, apt_get, control, installed, old_kernels, plans, simulation, way_back};
 use crate::{
-    adapters::packages::{
-        error::and,
-        file_system::{self, Lack, Need, Scarce, mount_point},
+    adapters::{
+        layout::Layout,
+        packages::{
+            error::and,
+            file_system::{self, Lack, Need, Scarce, mount_point},
+        },
     },
-    core::{
+    core::packages::{
         choice::{Objection, SPACE},
         plan::{PackageChange, Plan},
     },

@@ -7,12 +7,15 @@ use std::{
 };
 
 use super::{
-    AptError, Layout, apt_get, durable, plans, repository, repository::Repository, resolve,
-    simulation::Simulation, sources, space, way_back,
+    AptError, apt_get, durable, plans,
+    repository::{self, Repository},
+    resolve,
+    simulation::Simulation,
+    sources, space, way_back,
 };
 use crate::{
-    adapters::{node, packages::file_system::mount_point},
-    core::plan::{PackageChange, Plan, Removal},
+    adapters::{layout::Layout, node, packages::file_system::mount_point},
+    core::packages::plan::{PackageChange, Plan, Removal},
 };
 
 /// Are the stage of a plan and the way back from it as they were made?

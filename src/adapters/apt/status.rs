@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use super::{AptError, Layout, control};
+use super::{AptError, control};
+use crate::adapters::layout::Layout;
 
 /// The status without any hold.
 pub fn without_holds(layout: &Layout) -> Result<String, AptError> {

@@ -3,8 +3,11 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{AptError, Layout, apt_get, entries::Entry};
-use crate::{adapters::command::Command, core::choice::Release};
+use super::{AptError, apt_get, entries::Entry};
+use crate::{
+    adapters::{command::Command, layout::Layout},
+    core::packages::choice::Release,
+};
 
 /// One list of packages, as the system's sources name it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::{
-    AptError, Layout, apt_get, faults, installed,
+    AptError, apt_get, faults, installed,
     locks::{self, DailyLock},
     plans::{self, Outcome},
-    removals, repair,
-    repair::Snapshot,
+    removals,
+    repair::{self, Snapshot},
     repository::{self, Repository},
     simulation::Simulation,
     stage,
@@ -15,9 +15,10 @@ use super::{
 use crate::{
     adapters::{
         clock,
+        layout::Layout,
         packages::{faulty, log::Log},
     },
-    core::plan::{PackageChange, Plan, PlanId, Removal},
+    core::packages::plan::{PackageChange, Plan, PlanId, Removal},
     observe::logging::chain,
 };
 
@@ -184,7 +185,7 @@ fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{adapters::apt::simulation, core::plan::testing::plan};
+    use crate::{adapters::apt::simulation, core::packages::plan::testing::plan};
 
     fn snapshot(mark: u64, broken: &[&str]) -> Snapshot {
         Snapshot::of((mark, 0, 0), false, broken.iter().map(|s| (*s).to_owned()).collect())

@@ -6,10 +6,10 @@
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink};
 
 use super::{
-    AptError, Layout, apt_get, durable, releases,
+    AptError, apt_get, durable, releases,
     uris::{self, Uri},
 };
-use crate::core::choice::Rules;
+use crate::{adapters::layout::Layout, core::packages::choice::Rules};
 
 /// The files that the wanted archives have of these `name:arch=version`, as their signed indexes say.
 pub(super) async fn wanted(

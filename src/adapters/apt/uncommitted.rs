@@ -3,7 +3,8 @@
 
 use std::{fs, time::Duration};
 
-use super::{Layout, apt_get};
+use super::apt_get;
+use crate::adapters::layout::Layout;
 
 /// It only looks.
 const LIMIT: Duration = Duration::from_secs(60);

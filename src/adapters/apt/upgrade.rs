@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AptError, Layout, durable, installed, releases, repair, version};
+use super::{AptError, durable, installed, releases, repair};
 use crate::{
-    adapters::{packages::distribution, state_file},
-    core::choice::{
+    adapters::{deb_version, layout::Layout, packages::distribution, state_file},
+    core::packages::choice::{
         Release,
         upgrade::{Ages, Look, Memory, SCHEMA, Upgrade},
     },
@@ -54,7 +54,7 @@ async fn ages(layout: &Layout, to: &BTreeSet<String>) -> Result<Ages, AptError> 
         if has(known.releases(name, arch, version)) {
             ages.current += 1;
         } else if has(known.releases(name, arch, newest))
-            && version::compare(newest, version).is_gt()
+            && deb_version::compare(newest, version).is_gt()
         {
             ages.add_older(version, newest);
         }

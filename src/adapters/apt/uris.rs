@@ -1,7 +1,10 @@
 //! What `apt-get --print-uris download` names: one file of an archive a line.
 
-use super::{AptError, Layout, apt_get, sources};
-use crate::{adapters::command::Command, core::plan::is_sha256};
+use super::{AptError, apt_get, sources};
+use crate::{
+    adapters::{command::Command, layout::Layout},
+    core::packages::plan::is_sha256,
+};
 
 /// One file apt would download.
 #[derive(Clone, Debug, PartialEq, Eq)]

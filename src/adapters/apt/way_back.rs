@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    AptError, Layout, apt_get, cached, control, durable,
+    AptError, apt_get, cached, control, durable,
     installed::{self, Installed},
     plans, removals,
     repository::{self, Repository},
@@ -16,12 +16,13 @@ use super::{
 use crate::{
     adapters::{
         command::last_lines,
+        layout::Layout,
         packages::{
             file_system::mount_point,
             way_back::{Earlier, How, WayBack},
         },
     },
-    core::plan::{PackageChange, Plan, PlanId, Removal},
+    core::packages::plan::{PackageChange, Plan, PlanId, Removal},
 };
 
 /// What is to be secured, and where it can be had.

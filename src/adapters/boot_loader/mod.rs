@@ -7,7 +7,8 @@ use std::{
 };
 
 use self::{choices::Choices, systemd_boot::Said};
-use crate::adapters::{mounts, packages::Layout, scripts::trusted_file};
+use super::layout::Layout;
+use crate::adapters::{mounts, scripts::trusted_file};
 
 pub mod choices;
 mod grub;

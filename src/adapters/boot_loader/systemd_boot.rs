@@ -3,7 +3,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use crate::{adapters::apt::version, core::record::any_matches};
+use crate::{adapters::deb_version, core::workloads::record::any_matches};
 
 /// What is not in the entries.
 #[derive(Debug, Default)]
@@ -123,7 +123,7 @@ impl Entry<'_> {
             let key = entry.field("sort-key").to_owned();
             (key.is_empty(), key, entry.field("machine-id").to_owned())
         };
-        let newest = |a: &str, b: &str| version::compare(b, a);
+        let newest = |a: &str, b: &str| deb_version::compare(b, a);
         let version = || match (self.field("sort-key"), other.field("sort-key")) {
             ("", _) | (_, "") => Ordering::Equal,
             _ => newest(self.field("version"), other.field("version")),

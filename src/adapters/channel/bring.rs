@@ -17,7 +17,7 @@ use crate::{
     config::settings::Channel,
     core::{
         channel::{choose::Node, index::Index},
-        plan::SystemImage,
+        packages::plan::SystemImage,
     },
     observe::logging::chain,
 };

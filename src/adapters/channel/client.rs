@@ -25,7 +25,7 @@ use crate::{
             listing::Listing,
             release::{Release, plain},
         },
-        plan::{SystemImage, hex},
+        packages::plan::{SystemImage, hex},
     },
 };
 

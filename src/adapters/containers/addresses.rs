@@ -6,7 +6,7 @@ use bollard::{models::EndpointSettings, query_parameters::KillContainerOptionsBu
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ContainerError};
-use crate::core::address::{Place, holder};
+use crate::core::workloads::address::{Place, holder};
 
 /// How often one that ends is looked at.
 const AGAIN: Duration = Duration::from_millis(200);

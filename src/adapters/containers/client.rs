@@ -19,8 +19,8 @@ use jiff::Timestamp;
 
 use super::{ContainerError, foreign};
 use crate::{
-    adapters::wishes,
-    core::{
+    adapters::restore_policies,
+    core::workloads::{
         order::Compose,
         orphan::strangers,
         owner,
@@ -210,7 +210,10 @@ fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
         starter: owner::of_container(words, network),
         engine,
         id: answer.id.unwrap_or_default(),
-        wish: wishes::of_labels(&format!("container {name} ({engine})"), &labels),
+        restore_policy: restore_policies::of_labels(
+            &format!("container {name} ({engine})"),
+            &labels,
+        ),
         compose: compose(&labels),
         joins: joins(&host),
         lacks: None,
@@ -318,9 +321,9 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::core::{
+    use crate::core::workloads::{
         order::Until,
-        wish::{Restore, Wish},
+        restore_policy::{Restore, RestorePolicy},
     };
 
     /// What an engine says about a container, as far as it matters here.
@@ -337,12 +340,16 @@ mod tests {
             "com.docker.compose.depends_on":"db:service_healthy:false"}}}"#,
         );
         assert_eq!((web.name.as_str(), web.id.as_str()), ("shop-web-1", "0a1b"));
-        assert_eq!(web.wish.restore(), Restore::BestEffort);
+        assert_eq!(web.restore_policy.restore(), Restore::BestEffort);
         let compose = web.compose.unwrap();
         assert_eq!((compose.project.as_str(), compose.service.as_str()), ("shop", "web"));
         assert_eq!(compose.depends_on[0].until, Until::Healthy);
         let plain = inspected(r#"{"Name":"plain","Config":{}}"#);
-        assert!(plain.compose.is_none() && plain.joins.is_empty() && plain.wish == Wish::default());
+        assert!(
+            plain.compose.is_none()
+                && plain.joins.is_empty()
+                && plain.restore_policy == RestorePolicy::default()
+        );
     }
 
     #[test]

@@ -12,7 +12,7 @@ use zbus::Connection;
 use super::{Client, ContainerError};
 use crate::{
     adapters::scripts::{self, Order, trusted, trusted_file},
-    core::recreate::Service,
+    core::container_images::recreate::Service,
     observe::logging::chain,
 };
 

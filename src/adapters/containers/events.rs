@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::Client;
 use crate::{
-    core::{
+    core::workloads::{
         container::Engine,
         ends::{Event, Note},
     },

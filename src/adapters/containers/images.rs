@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use super::{Client, ContainerError};
-use crate::core::image::{Named, Tag};
+use crate::core::container_images::pull::{Named, Tag};
 
 /// A registry that says nothing for so long is given up.
 const SILENCE: Duration = Duration::from_secs(300);

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::{
     adapters::systemd::{Systemd, SystemdError, jobs::Started},
-    core::record::{Container, Engine, Stopped},
+    core::workloads::record::{Container, Engine, Stopped},
     observe::logging::chain,
 };
 

@@ -4,12 +4,14 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use super::installed::{self, Installed, full_name};
 use crate::{
-    adapters::packages::{
-        Layout,
-        plans::Way,
-        way_back::{How, WayBack},
+    adapters::{
+        layout::Layout,
+        packages::{
+            plans::Way,
+            way_back::{How, WayBack},
+        },
     },
-    core::plan::{PackageChange, Plan},
+    core::packages::plan::{PackageChange, Plan},
 };
 
 /// One way of a plan.
@@ -107,7 +109,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{adapters::packages::way_back::Earlier, core::plan::testing};
+    use crate::{adapters::packages::way_back::Earlier, core::packages::plan::testing};
 
     fn change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
         testing::change(name, "noarch", from, to)

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{program, version};
 use crate::{
-    adapters::packages::{Layout, PackageError},
-    core::plan::{PackageChange, Plan},
+    adapters::{layout::Layout, packages::PackageError},
+    core::packages::plan::{PackageChange, Plan},
 };
 
 const FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
@@ -172,7 +172,7 @@ pub async fn owners(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::plan::testing;
+    use crate::core::packages::plan::testing;
 
     fn change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
         testing::change(name, "noarch", from, to)

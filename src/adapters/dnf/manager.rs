@@ -6,14 +6,17 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 
 use super::{installed, news, reboot, resolve, stage, transaction};
 use crate::{
-    adapters::packages::{
-        Answer, Condition, Layout, News, PackageError, PackageManager, Resolved, Wish,
-        condition::at_work,
-        plans::{Outcome, Way},
+    adapters::{
+        layout::Layout,
+        packages::{
+            Answer, Condition, News, PackageError, PackageManager, Resolved, Wanted,
+            condition::at_work,
+            plans::{Outcome, Way},
+        },
     },
     core::{
-        health::Evidence,
-        plan::{PackageChange, Plan, PlanId},
+        packages::plan::{PackageChange, Plan, PlanId},
+        workloads::health::Evidence,
     },
 };
 
@@ -32,7 +35,7 @@ impl<'l> Dnf<'l> {
 }
 
 impl PackageManager for Dnf<'_> {
-    fn check<'a>(&'a self, wish: &'a Wish) -> Answer<'a, Resolved> {
+    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
         if wish.release.is_some() {
             let said =
                 "a release of a channel has packages of Debian: unset channel.name".to_owned();

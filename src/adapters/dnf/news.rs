@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use super::{course::Course, program};
 use crate::{
-    adapters::packages::{Layout, News, PackageError, plans},
-    core::plan::{PackageChange, PlanId},
+    adapters::{
+        layout::Layout,
+        packages::{News, PackageError, plans},
+    },
+    core::packages::plan::{PackageChange, PlanId},
 };
 
 /// A package may have a long past; nobody reads more of it.

@@ -1,7 +1,7 @@
 //! What the repositories have, by their metadata.
 
 use super::{program, version};
-use crate::adapters::packages::{Layout, PackageError};
+use crate::adapters::{layout::Layout, packages::PackageError};
 
 const FORMAT: &str = "%{name}\\t%{arch}\\t%{evr}\\t%{reponame}\\t%{downloadsize}\\t%{chksum}\\n";
 
@@ -88,7 +88,7 @@ fn sha256(text: &str) -> Option<String> {
             other => u8::try_from(other).ok()?,
         });
     }
-    (found.len() == 32).then(|| crate::core::plan::hex(&found))
+    (found.len() == 32).then(|| crate::core::packages::plan::hex(&found))
 }
 
 /// What stands behind a backslash in a Python bytes literal, as `repr` writes it.

@@ -2,7 +2,8 @@
 
 use crate::adapters::{
     command::{Command, Finished, last_lines},
-    packages::{Layout, PackageError, durable},
+    layout::Layout,
+    packages::{PackageError, durable},
 };
 
 /// dnf, on the system looked after, with its own cache and the repositories as they are.

@@ -3,8 +3,8 @@
 
 use super::installed::{self, Installed};
 use crate::{
-    adapters::{clock, kernel, packages::Layout},
-    core::{health::Evidence, plan},
+    adapters::{clock, kernel, layout::Layout},
+    core::{packages::plan, workloads::health::Evidence},
     observe::logging::chain,
 };
 

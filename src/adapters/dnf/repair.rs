@@ -12,8 +12,11 @@ use super::{
     program,
 };
 use crate::{
-    adapters::packages::{Layout, PackageError, log::Log},
-    core::plan::PackageChange,
+    adapters::{
+        layout::Layout,
+        packages::{PackageError, log::Log},
+    },
+    core::packages::plan::PackageChange,
 };
 
 /// Finishes what a transaction that was cut off has begun: a package that is there beside the version

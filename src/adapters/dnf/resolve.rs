@@ -9,9 +9,12 @@ use super::{
     table::{self, Row, Table},
 };
 use crate::{
-    adapters::packages::{Layout, PackageError, Resolved, Wish},
+    adapters::{
+        layout::Layout,
+        packages::{PackageError, Resolved, Wanted},
+    },
     config::settings::Removals,
-    core::{
+    core::packages::{
         choice::{Candidate, KeptBack, Objection, Origins, Release, Rules},
         plan::{PackageChange, Plan},
     },
@@ -35,7 +38,7 @@ struct Search {
 
 /// Refreshes the metadata and says what to install by it. What the system excludes or locks is
 /// respected; nothing is ever removed or replaced by an older version.
-pub async fn resolve(layout: &Layout, wish: &Wish) -> Result<Resolved, PackageError> {
+pub async fn resolve(layout: &Layout, wish: &Wanted) -> Result<Resolved, PackageError> {
     program::known(layout).await?;
     if wish.packages.removals == Removals::Allow {
         return Err(PackageError::NoRemovals);

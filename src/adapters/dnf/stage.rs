@@ -17,13 +17,14 @@ use super::{
 use crate::{
     adapters::{
         command::Finished,
+        layout::Layout,
         packages::{
-            Layout, PackageError, durable,
+            PackageError, durable,
             file_system::{self, Need, mount_point},
             plans,
         },
     },
-    core::plan::{PackageChange, Plan, PlanId},
+    core::packages::plan::{PackageChange, Plan, PlanId},
 };
 
 /// Are the stage of a plan and the way back from it as they were made?

@@ -14,13 +14,14 @@ use crate::{
     adapters::{
         command::Command,
         kernel,
+        layout::Layout,
         packages::{
-            Layout, PackageError, durable, locks,
+            PackageError, durable, locks,
             log::Log,
             plans::{self, Outcome, Way},
         },
     },
-    core::plan::{PackageChange, Plan, PlanId},
+    core::packages::plan::{PackageChange, Plan, PlanId},
     observe::logging::chain,
 };
 

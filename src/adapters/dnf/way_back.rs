@@ -10,11 +10,14 @@ use super::{
     offers, program, stage,
 };
 use crate::{
-    adapters::packages::{
-        Layout, PackageError, durable, plans,
-        way_back::{Earlier, How, WayBack},
+    adapters::{
+        layout::Layout,
+        packages::{
+            PackageError, durable, plans,
+            way_back::{Earlier, How, WayBack},
+        },
     },
-    core::plan::{PackageChange, Plan},
+    core::packages::plan::{PackageChange, Plan},
     observe::logging::chain,
 };
 

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use crate::{
     adapters::{
         clock,
-        slots::{SlotStore, StoreError, fleetlock::wire},
+        lock::{SlotStore, StoreError, fleetlock::wire},
     },
     core::{
-        change::{AdminOp, Change},
-        history::What,
+        lock::{
+            change::{AdminOp, Change},
+            history::What,
+            semaphore::Holder,
+        },
         migrate::{Changes, Found, Held, Here, Move, Plan, Source},
-        slots::Holder,
     },
 };
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::adapters::{
     http::{self, Peer},
-    slots::{StoreError, etcd::Access},
+    lock::{StoreError, etcd::Access},
 };
 
 /// Keys that do not exist, in the API's own numbers.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::slots::{
+use super::lock::{
     StoreError,
     etcd::{Access, foreign},
 };

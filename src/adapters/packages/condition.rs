@@ -2,8 +2,8 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
-use super::{Layout, PackageError, locks, of};
-use crate::adapters::apt::repair;
+use super::{PackageError, locks, of};
+use crate::adapters::{apt::repair, layout::Layout};
 
 /// The packages of a system at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::{io, path::PathBuf};
 use super::{file_system::Lack, snapshot::SnapshotError};
 use crate::{
     adapters::{command::CommandError, state_file::StateFileError},
-    core::plan::PlanId,
+    core::packages::plan::PlanId,
 };
 
 /// A step with packages that could not be done.

@@ -1,9 +1,9 @@
 //! What is remembered of versions that could not be installed here: one file beside the plans.
 
-use super::{Layout, PackageError, durable};
+use super::{PackageError, durable};
 use crate::{
-    adapters::state_file,
-    core::choice::faulty::{Memory, SCHEMA},
+    adapters::{layout::Layout, state_file},
+    core::packages::choice::faulty::{Memory, SCHEMA},
 };
 
 /// What is remembered.

@@ -4,8 +4,11 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Layout, PackageError};
-use crate::{adapters::state_file, core::old_kernels::worked};
+use super::PackageError;
+use crate::{
+    adapters::{layout::Layout, state_file},
+    core::packages::old_kernels::worked,
+};
 
 const SCHEMA: u32 = 1;
 

@@ -9,12 +9,14 @@ use super::{apt::Apt, command::Command, dnf::Dnf};
 use crate::{
     config::settings::{NewDependencies, Packages, Removals, Snapshot},
     core::{
-        canary::Ripe,
         channel::allowed::Allowed,
-        choice::{Distribution, KeptBack, Rules},
-        health::Evidence,
-        plan::{PackageChange, Plan, PlanId},
-        verdict::Verdict,
+        cycle::verdict::Verdict,
+        packages::{
+            canary::Ripe,
+            choice::{Distribution, KeptBack, Rules},
+            plan::{PackageChange, Plan, PlanId},
+        },
+        workloads::health::Evidence,
     },
 };
 
@@ -24,7 +26,6 @@ pub mod error;
 pub mod faulty;
 pub mod file_system;
 pub mod kernels;
-pub mod layout;
 pub mod locks;
 pub mod log;
 pub mod plans;
@@ -33,9 +34,9 @@ pub mod snapshot;
 pub mod stage;
 pub mod way_back;
 
+use super::layout::Layout;
 pub use condition::{Condition, condition};
 pub use error::PackageError;
-pub use layout::Layout;
 use plans::{Outcome, Way};
 
 /// What a package manager answers, some time.
@@ -43,7 +44,7 @@ pub type Answer<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
 
 /// What packages are chosen by.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct Wanted {
     /// `[packages]`
     pub packages: Packages,
     /// The canary group that is followed, and what its nodes allow.
@@ -52,7 +53,7 @@ pub struct Wish {
     pub release: Option<Allowed>,
 }
 
-impl Wish {
+impl Wanted {
     /// The rules it makes on a system.
     ///
     /// # Errors
@@ -115,7 +116,7 @@ pub struct News {
 /// how often a transaction is begun, what its result is) is not its own.
 pub trait PackageManager: fmt::Debug + Send + Sync {
     /// What should this node install? Refreshes private lists; nothing of the system's is changed.
-    fn check<'a>(&'a self, wish: &'a Wish) -> Answer<'a, Resolved>;
+    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved>;
 
     /// What people should know of the last check, beside its answer.
     fn notes(&self) -> Vec<Verdict> {

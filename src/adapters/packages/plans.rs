@@ -7,12 +7,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Layout, PackageError, durable, snapshot::Arranged, way_back::WayBack};
+use super::{PackageError, durable, snapshot::Arranged, way_back::WayBack};
 use crate::{
-    adapters::state_file,
+    adapters::{layout::Layout, state_file},
     core::{
         channel::followed::Source,
-        plan::{Plan, PlanId},
+        packages::plan::{Plan, PlanId},
     },
 };
 

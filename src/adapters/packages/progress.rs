@@ -8,11 +8,11 @@ use std::{
     path::Path,
 };
 
-use super::{
-    Layout,
-    plans::{self, Way},
+use super::plans::{self, Way};
+use crate::{
+    adapters::layout::Layout,
+    core::{cycle::progress::Progress, packages::plan::PlanId},
 };
-use crate::core::{plan::PlanId, progress::Progress};
 
 /// The end of a log in which the newest word is looked for.
 const TAIL: u64 = 16 * 1024;

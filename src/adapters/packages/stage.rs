@@ -1,13 +1,14 @@
 //! Staging, whatever the package manager: what is staged, what is kept, and what is made anew.
 
 use super::{
-    Layout, PackageError, PackageManager,
+    PackageError, PackageManager,
     plans::{self, Way},
     way_back,
 };
 use crate::{
+    adapters::layout::Layout,
     config::settings::WithoutWayBack,
-    core::plan::{Plan, PlanId},
+    core::packages::plan::{Plan, PlanId},
 };
 
 /// Publishes the stage of a plan that a check has written down. A good stage is left as it is, a

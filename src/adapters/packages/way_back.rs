@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Layout, PackageError, plans};
+use super::{PackageError, plans};
 use crate::{
+    adapters::layout::Layout,
     config::settings::WithoutWayBack,
-    core::plan::{PackageChange, Plan, PlanId, Removal},
+    core::packages::plan::{PackageChange, Plan, PlanId, Removal},
 };
 
 /// What leads back from a plan.

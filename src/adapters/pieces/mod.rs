@@ -15,7 +15,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::core::{
     channel::index::{AVERAGE, Builder, Index, LONGEST, Piece, SHORTEST},
-    plan::hex,
+    packages::plan::hex,
 };
 
 /// Read at once.

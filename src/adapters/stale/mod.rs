@@ -17,7 +17,7 @@ use crate::{
         state_file::StateFileError,
         systemd::{Systemd, SystemdError, boot::BootIdError},
     },
-    core::stale::{Facts, Mode, Process, Report, Rules, Scan, judge},
+    core::reboot::stale::{Facts, Mode, Process, Report, Rules, Scan, judge},
 };
 
 mod cgroup;

@@ -3,7 +3,7 @@
 use std::{fs, io, path::Path};
 
 use super::{Systemd, SystemdError, failed};
-use crate::core::{fast, time::BootId};
+use crate::core::{reboot::reboot_kind, time::BootId};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const CONTAINER: &str = "/run/systemd/container";
@@ -31,7 +31,7 @@ impl Systemd {
     /// The boot we are in: another one after a soft-reboot, too, though the kernel's id stays.
     pub async fn this_boot(&self) -> Result<BootId, BootError> {
         let kernel = boot_id()?;
-        Ok(fast::boot(&kernel, self.soft_reboots().await?.unwrap_or_default()))
+        Ok(reboot_kind::boot(&kernel, self.soft_reboots().await?.unwrap_or_default()))
     }
 
     /// How many soft-reboots have followed the boot of the kernel; `None` where systemd does not count

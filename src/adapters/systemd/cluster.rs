@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use super::{Systemd, SystemdError, failed};
 use crate::{
-    core::cluster::{Found, Managers},
+    core::workloads::cluster::{Found, Managers},
     observe::logging::chain,
 };
 

@@ -11,7 +11,7 @@ use tracing::debug;
 use super::{Systemd, SystemdError, failed};
 use crate::{
     adapters::command::Command,
-    core::ends::{Event, Note},
+    core::workloads::ends::{Event, Note},
     observe::logging::chain,
 };
 

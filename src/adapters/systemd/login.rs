@@ -9,7 +9,7 @@ use super::{
     proxies::{InhibitorRow, LoginProxy, ManagerProxy, NamesProxy},
     says,
 };
-use crate::{core::health::Evidence, observe::logging::chain};
+use crate::{core::workloads::health::Evidence, observe::logging::chain};
 
 /// `SD_LOGIND_ROOT_CHECK_INHIBITORS`: also for root, a block inhibitor means no.
 const CHECK_INHIBITORS: u64 = 1;

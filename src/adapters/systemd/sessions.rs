@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 use zbus::OwnedObjectPath;
 
 use super::{Systemd, SystemdError, failed, says, units::Look};
-use crate::{core::health::Evidence, observe::logging::chain};
+use crate::{core::workloads::health::Evidence, observe::logging::chain};
 
 /// A session of a person.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,14 +8,16 @@ use zbus::{OwnedObjectPath, OwnedVariant, proxy::CacheProperties};
 
 use super::{Systemd, SystemdError, failed, proxies::ManagerProxy};
 use crate::{
-    adapters::wishes,
+    adapters::restore_policies,
     core::{
-        health::Evidence,
-        outlook::{Boot, PODMAN_RESTART},
-        record::{Unit, Units},
-        stale::{Facts, Obstacle},
-        standing::Restarts,
-        wish::Wish,
+        reboot::stale::{Facts, Obstacle},
+        workloads::{
+            health::Evidence,
+            outlook::{Boot, PODMAN_RESTART},
+            record::{Unit, Units},
+            restore_policy::RestorePolicy,
+            workload_state::Restarts,
+        },
     },
     observe::logging::chain,
 };
@@ -114,7 +116,7 @@ impl Systemd {
             unit.bus_name.clear();
         }
         for unit in units.values_mut().filter(|unit| unit.ought_to_run()) {
-            unit.wish = wishes::of_unit(unit);
+            unit.restore_policy = restore_policies::of_unit(unit);
         }
         units.extend(self.failing().await?);
         Ok(units)
@@ -137,7 +139,7 @@ impl Systemd {
         self.units(&names).await
     }
 
-    /// What tells what a boot pulls in: every active unit that may carry a workload, with its wish, every
+    /// What tells what a boot pulls in: every active unit that may carry a workload, with its restore policy, every
     /// target, and the machines that no service runs.
     pub async fn boot(&self) -> Result<Boot, SystemdError> {
         let mut units = self.workloads().await?;
@@ -172,7 +174,7 @@ impl Systemd {
         let names = self.names(&["failed", "auto-restart", "auto-restart-queued"], &[]).await?;
         let mut units = self.units(&names).await?;
         for unit in units.values_mut().filter(|unit| unit.failing()) {
-            unit.wish = wishes::of_unit(unit);
+            unit.restore_policy = restore_policies::of_unit(unit);
         }
         units.retain(|_, unit| unit.failing());
         Ok(units)
@@ -234,7 +236,7 @@ impl Systemd {
         let all = try_join_all(rows.into_iter().map(|row| self.restarted(row.0, row.6))).await?;
         let names: Vec<String> = all.into_iter().flatten().collect();
         let mut units = self.units(&names).await?;
-        units.retain(|_, unit| unit.is_workload() && wishes::of_unit(unit).judged());
+        units.retain(|_, unit| unit.is_workload() && restore_policies::of_unit(unit).judged());
         Ok(units.into_iter().map(|(name, unit)| (name, unit.restarts)).collect())
     }
 
@@ -358,7 +360,7 @@ fn unit(name: &str, look: &Look) -> Unit {
         file: if generated { source } else { fragment.clone() },
         file_state: look.get("UnitFileState"),
         settings,
-        wish: Wish::default(),
+        restore_policy: RestorePolicy::default(),
         starts: look.commands(&["ExecStart"]),
         before: look.commands(&["ExecCondition", "ExecStartPre"]),
         ends: look.commands(&["ExecStop", "ExecStopPost"]),

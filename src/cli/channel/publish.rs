@@ -16,7 +16,7 @@ use crate::{
         state_file,
     },
     cli::error::CliError,
-    core::plan::{hex, is_sha256},
+    core::packages::plan::{hex, is_sha256},
     observe::logging::chain,
 };
 

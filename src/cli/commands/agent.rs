@@ -9,7 +9,11 @@ use super::{print, print_json, reach};
 use crate::{
     adapters::clock,
     cli::{error::CliError, plans, render},
-    core::{denied::Lift, explain::Explanation, outlook::Outlook, progress::Progress},
+    core::{
+        cycle::{explain::Explanation, progress::Progress},
+        packages::denied::Lift,
+        workloads::outlook::Outlook,
+    },
     dbus::{
         agent::{AcceptRequest, AcceptedDoc, ControlProxy, StatusDoc, StatusProxy, SupplyDoc},
         executor::{Changelog, PlanDetails},

@@ -6,13 +6,13 @@ use super::reach;
 use crate::{
     adapters::{
         confd::{Delivered, beside, deliver},
-        slots::etcd::{Access, feed::Feed},
+        lock::etcd::{Access, feed::Feed},
         state_file,
     },
     cli::{args::BalancerArgs, error::CliError},
     config::{self, confd},
     core::{
-        listed::{self, Listed, Store},
+        fleet::listed::{self, Listed, Store},
         template::{Keys, keys::absolute},
         time::backoff,
     },
@@ -27,7 +27,7 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
     let access = if args.endpoint.is_empty() {
         configured(&args.config_root)?
     } else {
-        reach::given(&args.endpoint, &args.papers)
+        reach::given(&args.endpoint, &args.credentials)
     };
     let mut feed = Feed::new(&access);
     let (mut told, mut tries) = (Vec::new(), 0);

@@ -6,17 +6,17 @@ use serde::Serialize;
 
 use super::{
     hooks, print, print_json,
-    reach::{Reach, access, options, papers},
+    reach::{Reach, access, credentials, options},
 };
 use crate::{
     adapters::{
-        clock, forgets, neighbours, node,
-        packages::{self, Layout},
-        scripts,
-        slots::{
+        clock, forgets,
+        layout::Layout,
+        lock::{
             NodeRecord, SlotStore,
             etcd::{Access, EtcdStore},
         },
+        neighbours, node, packages, scripts,
         systemd::Systemd,
     },
     cli::{
@@ -30,10 +30,10 @@ use crate::{
         settings::{Settings, Strategy},
     },
     core::{
-        choice::kernel_left_out,
         doctor::{Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, examine, in_trouble},
-        outlook::Outlook,
-        slots::{MEMBERS_GROUP, SlotsView},
+        lock::semaphore::{MEMBERS_GROUP, SlotsView},
+        packages::choice::kernel_left_out,
+        workloads::outlook::Outlook,
     },
     dbus::agent::{ControlProxy, StatusDoc, StatusProxy},
     observe::logging::chain,
@@ -93,7 +93,7 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
         neighbours,
         checks: unrunnable(root, &settings),
         hooks: hooks::unrunnable(root, settings.as_ref().ok()),
-        folder_moved: packages::layout::is_link(),
+        folder_moved: crate::adapters::layout::is_link(),
         root_forgets: forgets::sentence(&Layout::system(Path::new("/nonexistent"))),
         kernel_left_out: read.and_then(|(status, settings)| kernel(status, settings)),
         agent: status.map(agent),
@@ -125,7 +125,7 @@ async fn configured(settings: &Settings) -> Store {
 fn etcdctl(access: &Access) -> String {
     let open = Access { password_file: None, ..access.clone() };
     let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
-    std::iter::once(start).chain(papers(&open, '=')).collect()
+    std::iter::once(start).chain(credentials(&open, '=')).collect()
 }
 
 /// Which lock, also for the commands that are printed.

@@ -8,10 +8,10 @@ use super::{
     reach::{DEFAULT_GROUP, Reach, options, status},
 };
 use crate::{
-    adapters::{clock, slots::etcd::Access},
+    adapters::{clock, lock::etcd::Access},
     cli::{args::Target, error::CliError},
     config,
-    core::{change::AdminOp, slots::Halt},
+    core::lock::{change::AdminOp, semaphore::Halt},
     dbus::agent::{LockDoc, StatusDoc},
 };
 

@@ -12,7 +12,7 @@ use crate::{
         self,
         settings::{Hooks, Settings},
     },
-    core::hook::Point,
+    core::cycle::hook::Point,
     observe::logging::chain,
 };
 

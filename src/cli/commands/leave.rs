@@ -12,15 +12,15 @@ use zbus::{fdo::DBusProxy, names::BusName};
 
 use super::print;
 use crate::{
-    adapters::{node, slots::configured, state_file, systemd::Systemd},
+    adapters::{lock::configured, node, state_file, systemd::Systemd},
     cli::error::CliError,
     config::{
         self,
         settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Strategy},
     },
     core::{
-        missed::may_leave,
-        state::{FILE, SCHEMA, State},
+        cycle::state::{FILE, SCHEMA, State},
+        fleet::missed::may_leave,
     },
     dbus::AGENT_NAME,
     observe::logging::chain,

@@ -13,16 +13,16 @@ use super::{
     reach::{Reach, access, options, status as agent_status},
 };
 use crate::{
-    adapters::{clock, node, slots::NodeRecord},
+    adapters::{clock, lock::NodeRecord, node},
     cli::{
         args::{Format, StatusArgs, Target},
         brief,
         error::CliError,
         render,
     },
-    core::{
+    core::lock::{
         change::{AdminOp, Change},
-        slots::Holder,
+        semaphore::Holder,
         whom::{self, Known, list},
     },
     dbus::agent::{HolderDoc, LockDoc},

@@ -7,11 +7,11 @@ use serde::Serialize;
 use super::{lock, print, print_json, reach, unattended};
 use crate::{
     adapters::{
-        migrate, node,
-        slots::{
+        lock::{
             SlotStore,
             etcd::{Access, EtcdStore},
         },
+        migrate, node,
     },
     cli::{
         args::{Migration, SourceArgs},
@@ -42,7 +42,7 @@ pub async fn run(migration: &Migration) -> Result<u8, CliError> {
 
 async fn carry(source: Source, args: &SourceArgs) -> Result<u8, CliError> {
     let ours = configured(&args.config_root)?;
-    let access = reach::given(&args.endpoint, &args.papers);
+    let access = reach::given(&args.endpoint, &args.credentials);
     let values = migrate::read(source, &access).await?;
     let mut found = source.read(&values, |id| ours_of(source, id));
     if let Some(only) = &args.group {

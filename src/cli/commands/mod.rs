@@ -24,7 +24,7 @@ use super::{
     args::{Args, Command},
     channel, config,
     error::CliError,
-    slots, times, windows,
+    image_slots, times, windows,
 };
 
 /// Runs `args`.
@@ -64,7 +64,7 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Doctor { json, config_root, apt_config, target } => {
             doctor::doctor(json, &target, &config_root, apt_config.as_deref()).await
         }
-        Command::Slots(args) => slots::run(&args, &mut io::stdout()).await,
+        Command::Slots(args) => image_slots::run(&args, &mut io::stdout()).await,
         Command::Channel(args) => channel::run(args).await,
         Command::Balancer(args) => balancer::run(&args).await,
         Command::Migrate { from } => migrate::run(&from).await,

@@ -6,16 +6,16 @@ use super::agent::{control_proxy, status_proxy};
 use crate::{
     adapters::{
         clock,
-        slots::{
+        lock::{
             NodeRecord, SlotStore,
             etcd::{Access, EtcdStore},
         },
     },
     cli::{
-        args::{Papers, Target},
+        args::{Credentials, Target},
         error::CliError,
     },
-    core::{change::Change, history::Entry},
+    core::lock::{change::Change, history::Entry},
     dbus::agent::{LockDoc, StatusDoc},
 };
 
@@ -143,30 +143,30 @@ impl Reach {
 
 /// How the command line says that etcd is reached.
 pub fn access(target: &Target) -> Access {
-    given(&target.endpoint, &target.papers)
+    given(&target.endpoint, &target.credentials)
 }
 
 /// The same, for any endpoints.
-pub fn given(endpoints: &[String], papers: &Papers) -> Access {
+pub fn given(endpoints: &[String], credentials: &Credentials) -> Access {
     Access {
         endpoints: endpoints.to_vec(),
         timeout: TIMEOUT,
-        ca_file: papers.cacert.clone(),
-        cert_file: papers.cert.clone(),
-        key_file: papers.key.clone(),
-        user: papers.user.clone(),
-        password_file: papers.password_file.clone(),
+        ca_file: credentials.cacert.clone(),
+        cert_file: credentials.cert.clone(),
+        key_file: credentials.key.clone(),
+        user: credentials.user.clone(),
+        password_file: credentials.password_file.clone(),
     }
 }
 
 /// How `rebootctl` is told the same on its command line.
 pub fn options(access: &Access) -> String {
     let endpoints = access.endpoints.iter().flat_map(|url| [" --endpoint ", url]);
-    endpoints.map(str::to_owned).chain(papers(access, ' ')).collect()
+    endpoints.map(str::to_owned).chain(credentials(access, ' ')).collect()
 }
 
 /// Certificates and user as options; both programs have the same names for them.
-pub fn papers(access: &Access, sign: char) -> impl Iterator<Item = String> {
+pub fn credentials(access: &Access, sign: char) -> impl Iterator<Item = String> {
     let path = |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string());
     let options = [
         ("cacert", path(&access.ca_file)),

@@ -13,7 +13,7 @@ use crate::{
     },
     cli::{error::CliError, render},
     config,
-    core::stale::{Mode, Rules},
+    core::reboot::stale::{Mode, Rules},
     observe::logging::chain,
 };
 

@@ -14,8 +14,8 @@ use super::{
     release::Urgency,
 };
 use crate::core::{
-    plan::PlanId,
-    verdict::{Verdict, Word},
+    cycle::verdict::{Verdict, Word},
+    packages::plan::PlanId,
 };
 
 /// Format of [`Memory`].

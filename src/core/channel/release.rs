@@ -11,7 +11,7 @@ use super::{
     document::{self, DocumentError, Others},
     pins::{self, Pin},
 };
-use crate::core::{
+use crate::core::packages::{
     choice::Distribution,
     plan::{SystemImage, is_sha256},
 };

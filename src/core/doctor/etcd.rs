@@ -1,7 +1,7 @@
 //! The etcd behind the lock: quorum, members, alarms, versions, size.
 
 use super::{Finding, Store, note, trouble, warning, well};
-use crate::core::quorum::{Alarm, Cluster, Leader, Member};
+use crate::core::lock::quorum::{Alarm, Cluster, Leader, Member};
 
 /// The oldest etcd that is supported.
 const OLDEST: (u64, u64) = (3, 4);
@@ -117,10 +117,10 @@ fn recovery(store: &Store, cluster: &Cluster) -> Vec<String> {
 /// there are users, and that takes the quorum.
 fn alone(store: &Store, survivor: &Member) -> [String; 8] {
     let (on, url) = (whereabouts(survivor), survivor.client_urls.join(","));
-    let papers = as_root(store);
+    let certificates = as_root(store);
     let urls = survivor.client_urls.iter();
     let look: String = urls.flat_map(|url| [" --endpoint ", url]).collect();
-    let password = if papers.contains("--user=") { " --password-file FILE" } else { "" };
+    let password = if certificates.contains("--user=") { " --password-file FILE" } else { "" };
     [
         "systemctl stop lockkeeperd  # if they are lost: on every machine that is up, until the end"
             .to_owned(),
@@ -132,9 +132,9 @@ fn alone(store: &Store, survivor: &Member) -> [String; 8] {
             "sed -i /ETCD_FORCE_NEW_CLUSTER/d /etc/default/etcd  # on {on}, before any restart"
         ),
         format!(
-            "rebootctl status{look}{papers}{password}  # the last writes may be lost: lock what should be held and is not"
+            "rebootctl status{look}{certificates}{password}  # the last writes may be lost: lock what should be held and is not"
         ),
-        add(&format!("etcdctl --endpoints={url}{papers}"), "NAME", "http://HOST:2380"),
+        add(&format!("etcdctl --endpoints={url}{certificates}"), "NAME", "http://HOST:2380"),
     ]
 }
 
@@ -365,11 +365,11 @@ fn make_room(store: &Store) -> [String; 3] {
 fn half_seen(store: &Store, cluster: &Cluster) -> Option<Finding> {
     let endpoints: String =
         cluster.endpoints.iter().flat_map(|endpoint| [" --endpoint ", &endpoint.url]).collect();
-    let papers = as_root(store);
+    let certificates = as_root(store);
     // A certificate may have been our name.
-    let user = if papers.contains("--user=") { "" } else { " --user=root" };
+    let user = if certificates.contains("--user=") { "" } else { " --user=root" };
     let look = format!(
-        "rebootctl doctor{endpoints}{papers}{user} --password-file FILE  # as etcd's root, who sees all"
+        "rebootctl doctor{endpoints}{certificates}{user} --password-file FILE  # as etcd's root, who sees all"
     );
     if let Some(why) = cluster.unlisted.as_ref().filter(|_| cluster.has_quorum()) {
         let text = format!(

@@ -2,8 +2,8 @@
 
 use super::{Finding, Severity, Waits, lock};
 use crate::core::{
-    slots::Halt,
-    verdict::{Concern, Verdict, Word},
+    cycle::verdict::{Concern, Verdict, Word},
+    lock::semaphore::Halt,
 };
 
 /// `verdicts` are those of `explain`.

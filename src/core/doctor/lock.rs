@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, Node, Severity, Store, note, trouble, warning, well};
-use crate::core::slots::{Halt, Holder, SlotsView};
+use crate::core::lock::semaphore::{Halt, Holder, SlotsView};
 
 pub(super) fn examine(store: &Store) -> Vec<Finding> {
     if store.cluster.as_ref().map_or(true, |cluster| !cluster.has_quorum()) {
@@ -164,8 +164,10 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::quorum::{Cluster, Leader, Member, Place, Status};
-    use crate::core::slots::Slots;
+    use crate::core::lock::{
+        quorum::{Cluster, Leader, Member, Place, Status},
+        semaphore::Slots,
+    };
 
     fn one_member() -> Cluster {
         let status = Status {

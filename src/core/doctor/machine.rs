@@ -152,9 +152,9 @@ fn at_risk(sentence: &String) -> Finding {
 mod tests {
     use super::*;
     use crate::core::{
+        cycle::verdict::{Verdict, Word},
         doctor::{Agent, Severity, Waits, testing::good},
-        slots::Halt,
-        verdict::{Verdict, Word},
+        lock::semaphore::Halt,
     };
 
     fn only(machine: &Machine) -> Finding {

@@ -9,9 +9,11 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    quorum::Cluster,
-    slots::{Halt, SlotsView},
-    verdict::Verdict,
+    cycle::verdict::Verdict,
+    lock::{
+        quorum::Cluster,
+        semaphore::{Halt, SlotsView},
+    },
 };
 
 mod etcd;

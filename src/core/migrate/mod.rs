@@ -8,7 +8,7 @@ use std::{
 use serde::Serialize;
 
 pub use self::foreign::{Found, Held, Semaphore, Source};
-use super::slots::{Slots, SlotsView};
+use super::lock::semaphore::{Slots, SlotsView};
 
 mod foreign;
 pub mod unattended;

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Context, parse, within};
-use crate::{core::image::Report, daemon::driver::Input, dbus::executor::ExecutorProxy};
+use crate::{
+    core::container_images::pull::Report, daemon::driver::Input, dbus::executor::ExecutorProxy,
+};
 
 /// Deadline of pulling all images (a slow registry).
 const PULL: Duration = Duration::from_secs(6 * 3600);

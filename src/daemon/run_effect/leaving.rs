@@ -6,16 +6,18 @@ use tracing::{info, warn};
 
 use super::{Answer, Context, QUICK, READY, flushed, is_unknown, parse, said, still_held, within};
 use crate::{
-    adapters::{alerts, node, power, slots::SlotStore, systemd::Systemd},
+    adapters::{alerts, lock::SlotStore, node, power, systemd::Systemd},
     config::settings::{Battery, Blockers, Users},
     core::{
-        blocker::{self, Blocker, Kind},
-        event::Outcome,
-        health::{Awaited, Evidence},
-        hook::Point,
-        plan::PlanId,
-        quorum::Aside,
-        state::Job,
+        cycle::{
+            blocker::{self, Blocker, Kind},
+            event::Outcome,
+            hook::Point,
+            state::Job,
+        },
+        lock::quorum::Aside,
+        packages::plan::PlanId,
+        workloads::health::{Awaited, Evidence},
     },
     dbus::executor::{ExecutorProxy, RebootReport},
     observe::logging::chain,

@@ -24,22 +24,27 @@ use super::{
 };
 use crate::{
     adapters::{
-        clock, network, node,
-        slots::{SlotStore, StoreError},
+        clock,
+        lock::{SlotStore, StoreError},
+        network, node,
         systemd::Systemd,
     },
     config::settings::{Canary, Channel, Download, Metered, Settings},
     core::{
-        change::{AdminOp, Change},
-        effect::{Effect, EffectId},
-        event::{Event, Outcome},
-        gate,
-        health::HealthReport,
-        hook::Point,
-        plan::PlanId,
-        slots::{Halt, Holder, Views},
-        stale::Report,
-        state::{Ended, Phase, State},
+        cycle::{
+            effect::{Effect, EffectId},
+            event::{Event, Outcome},
+            gate,
+            hook::Point,
+            state::{Ended, Phase, State},
+        },
+        lock::{
+            change::{AdminOp, Change},
+            semaphore::{Halt, Holder, Views},
+        },
+        packages::plan::PlanId,
+        reboot::stale::Report,
+        workloads::health::HealthReport,
     },
     dbus::{
         error::reply,
@@ -395,8 +400,7 @@ async fn check(context: Context) -> Answer {
         Err(why) => (String::new(), Some(why)),
     };
     let answer = within(CHECK, executor.check(&verified, &paced)).await;
-    let answer =
-        answer.map_err(|error| crate::adapters::packages::layout::is_link().unwrap_or(error));
+    let answer = answer.map_err(|error| crate::adapters::layout::is_link().unwrap_or(error));
     let answer = answer.map_err(|error| match &unseen {
         // What is not there was not brought.
         Some(why) => format!("{error} (the channel could not be seen: {why})"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Answer, Context, Input, QUICK, evidence, is_unknown, parse, said};
-use crate::core::{event::Event, unfinished::Unfinished};
+use crate::core::{cycle::event::Event, packages::unfinished::Unfinished};
 
 /// After so long without a call the executor has left.
 const LEAVES: Duration = Duration::from_secs(35);

@@ -12,9 +12,11 @@ use crate::{
         pieces::wire,
     },
     core::{
-        event::Outcome,
-        plan::{PlanId, SystemImage},
-        state::{State, SupplyTask},
+        cycle::{
+            event::Outcome,
+            state::{State, SupplyTask},
+        },
+        packages::plan::{PlanId, SystemImage},
     },
     dbus::executor::{ExecutorProxy, Lacks},
     observe::logging::chain,

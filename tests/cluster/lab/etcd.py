@@ -8,20 +8,20 @@ import json
 from .machine import Machine
 from .net import HOST, Net
 from .node import Node
-from .papers import Papers
+from .certificates import Certificates
 from .wait import until
 
 PORT = 2379
 PREFIX = "/lockkeeper/v1"
-SHOWN = "/etc/etcd-papers"  # where a node keeps its papers
+SHOWN = "/etc/etcd-certificates"  # where a node keeps its certificates
 
 
-def member(node: Node, members: list[Node], papers: Papers | None = None) -> None:
+def member(node: Node, members: list[Node], certificates: Certificates | None = None) -> None:
     """Makes a node (not booted yet) one of these members of a new cluster.
 
-    With papers, its clients must show a certificate of theirs, and it shows them one.
+    With certificates, its clients must show a certificate of theirs, and it shows them one.
     """
-    scheme = "https" if papers else "http"
+    scheme = "https" if certificates else "http"
     peers = ",".join(f"{m.name}=http://{m.address}:2380" for m in members)
     settings = {
         "NAME": node.name,
@@ -34,8 +34,8 @@ def member(node: Node, members: list[Node], papers: Papers | None = None) -> Non
         "INITIAL_CLUSTER_STATE": "new",
         "INITIAL_CLUSTER_TOKEN": "lab",
     }
-    if papers:
-        show(node, papers)
+    if certificates:
+        show(node, certificates)
         settings |= {
             "CLIENT_CERT_AUTH": "true",
             "TRUSTED_CA_FILE": f"{SHOWN}/ca.pem",
@@ -49,10 +49,10 @@ def member(node: Node, members: list[Node], papers: Papers | None = None) -> Non
     )
 
 
-def show(node: Node, papers: Papers) -> None:
+def show(node: Node, certificates: Certificates) -> None:
     """Gives a node the authority's certificate and one of its own, for etcd and the agent alike."""
-    certificate, key = papers.issue(node.name, node.address)
-    for name, file in (("ca", papers.ca), ("cert", certificate), ("key", key)):
+    certificate, key = certificates.issue(node.name, node.address)
+    for name, file in (("ca", certificates.ca), ("cert", certificate), ("key", key)):
         # One machine, one purpose: everybody on it may read them.
         node.write(f"{SHOWN}/{name}.pem", file.read_text(encoding="ascii"))
 
@@ -65,11 +65,11 @@ def no_member(node: Node) -> None:
 class Etcd:
     """The cluster, asked over its JSON gateway; a member that is down is passed over."""
 
-    def __init__(self, net: Net, members: list[Machine], papers: Papers | None = None) -> None:
+    def __init__(self, net: Net, members: list[Machine], certificates: Certificates | None = None) -> None:
         self._net = net
         self.members = members
-        self.secure = papers is not None
-        self._tls = papers.context("observer", HOST) if papers else None
+        self.secure = certificates is not None
+        self._tls = certificates.context("observer", HOST) if certificates else None
 
     @property
     def endpoints(self) -> list[str]:

@@ -20,7 +20,7 @@ from .etcd import Etcd
 from .net import Net
 from .node import Node
 from .observer import Observer
-from .papers import Papers
+from .certificates import Certificates
 from .repo import Kind, Repo
 from .wait import until
 
@@ -116,19 +116,19 @@ class Lab:
         names: Iterable[str],
         members: int = 3,
         with_workloads: bool = True,
-        papers: Papers | None = None,
+        certificates: Certificates | None = None,
         engines: bool = False,
         suite: str = SUITE,
     ) -> list[Node]:
         """New nodes, the first `members` of them with etcd, booted and at work.
 
         Without workloads they still run the plain service, which shows that they are up; and no container
-        engines, unless those are asked for. With papers, etcd wants to see a certificate.
+        engines, unless those are asked for. With certificates, etcd wants to see a certificate.
         """
         nodes = [self.node(name, suite) for name in names]
         for index, node in enumerate(nodes):
             if index < members:
-                etcd.member(node, nodes[:members], papers)
+                etcd.member(node, nodes[:members], certificates)
             else:
                 etcd.no_member(node)
             workloads.prepare(node, self._run.dir / "web.tar")
@@ -138,7 +138,7 @@ class Lab:
             node.start()
         each(nodes, Node.wait_up)
         if members:
-            self.etcd = Etcd(self.net, nodes[:members], papers)
+            self.etcd = Etcd(self.net, nodes[:members], certificates)
             until("etcd is healthy", self.etcd.healthy, 30)
         if with_workloads:
             each(nodes, workloads.start)

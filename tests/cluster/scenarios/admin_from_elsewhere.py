@@ -10,7 +10,7 @@ from pathlib import Path
 from lab import host
 from lab.fleet import Lab, each
 from lab.net import HOST
-from lab.papers import Papers
+from lab.certificates import Certificates
 from lab.repo import Kind
 from lab.wait import until
 
@@ -19,33 +19,33 @@ GONE = "0" * 32
 
 
 class Admin:
-    """The command line on a machine outside, with the network and its papers only."""
+    """The command line on a machine outside, with the network and its certificates only."""
 
-    def __init__(self, lab: Lab, papers: Papers) -> None:
+    def __init__(self, lab: Lab, certificates: Certificates) -> None:
         home = lab.dir / "admin"
         host.command("dpkg-deb", "-x", lab.deb, home)
         self._program = home / "usr/bin/rebootctl"
         self._net = lab.net.path
         self._endpoints = [f"--endpoint={url}" for url in lab.etcd.endpoints]
-        certificate, key = papers.issue("admin", HOST)
-        self._papers = [f"--cacert={papers.ca}", f"--cert={certificate}", f"--key={key}"]
+        certificate, key = certificates.issue("admin", HOST)
+        self._certificates = [f"--cacert={certificates.ca}", f"--cert={certificate}", f"--key={key}"]
 
-    def run(self, *args: str, papers: bool = True, check: bool = True) -> subprocess.CompletedProcess:
+    def run(self, *args: str, certificates: bool = True, check: bool = True) -> subprocess.CompletedProcess:
         """Runs `rebootctl`, straight to etcd."""
-        given = self._papers if papers else self._papers[:1]
+        given = self._certificates if certificates else self._certificates[:1]
         command: list[str | Path] = ["nsenter", f"--net={self._net}", self._program, *args, *self._endpoints, *given]
         return host.command(*command, check=check)
 
 
 def scenario(lab: Lab) -> None:
-    papers = Papers(lab.dir / "papers")
-    nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False, papers=papers)
+    certificates = Certificates(lab.dir / "certificates")
+    nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False, certificates=certificates)
     lab.offer("1.0", PACKAGES)
     lab.install(nodes, ["lockkeeper", *PACKAGES])
     each(nodes, lab.configure)
-    admin = Admin(lab, papers)
+    admin = Admin(lab, certificates)
 
-    refused = admin.run("status", papers=False, check=False)
+    refused = admin.run("status", certificates=False, check=False)
     assert refused.returncode == 5 and refused.stderr.strip(), (refused.returncode, refused.stdout, refused.stderr)
     lab.say(f"without a certificate: {refused.stderr.strip()}")
 

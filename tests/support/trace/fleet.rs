@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper::core::slots::{Holder, Slots};
+use lockkeeper::core::lock::semaphore::{Holder, Slots};
 
 use super::{Change, Intent};
 

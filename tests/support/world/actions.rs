@@ -3,9 +3,11 @@
 use std::rc::Rc;
 
 use lockkeeper::core::{
-    event::{Ask, Event},
-    slots::Holder,
-    state::{Cause, Phase},
+    cycle::{
+        event::{Ask, Event},
+        state::{Cause, Phase},
+    },
+    lock::semaphore::Holder,
 };
 
 use super::{Action, Outcomes, Setup, World, name, violation};
@@ -207,7 +209,7 @@ impl World {
         self.wall += i64::try_from(millis / 1000).unwrap();
         for n in 0..self.nodes.len() {
             let wakeup =
-                lockkeeper::core::step::next_wakeup(&self.nodes[n].agent.state, self.now(n));
+                lockkeeper::core::cycle::step::next_wakeup(&self.nodes[n].agent.state, self.now(n));
             self.machine(n).mono += millis;
             if wakeup <= self.now(n).mono {
                 self.tick(setup, n, 0)?;

@@ -3,11 +3,13 @@
 use std::rc::Rc;
 
 use lockkeeper::core::{
-    effect::Effect,
-    event::Event,
-    invariants,
-    state::{Phase, State, Task},
-    step::Step,
+    cycle::{
+        effect::Effect,
+        event::Event,
+        invariants,
+        state::{Phase, State, Task},
+        step::Step,
+    },
     time::Now,
 };
 

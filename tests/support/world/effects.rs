@@ -1,10 +1,12 @@
 //! Effects: carried out, spoiled, answered.
 
 use lockkeeper::core::{
-    effect::{Effect, EffectId},
-    event::{Again, Event, Outcome},
-    health::Evidence,
-    slots::Refusal,
+    cycle::{
+        effect::{Effect, EffectId},
+        event::{Again, Event, Outcome},
+    },
+    lock::semaphore::Refusal,
+    workloads::health::Evidence,
 };
 
 use super::{Flight, Outcomes, Setup, Spoil, World, name};

@@ -11,7 +11,7 @@ mod running;
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    AptError, Layout, apt_get, faults,
+    AptError, apt_get, faults,
     installed::{self, Installed},
     locks::{self, DailyLock},
     plans::{self, Outcome},
@@ -19,11 +19,14 @@ use super::{
     repository::{self, Repository},
 };
 use crate::{
-    adapters::packages::{
-        log::Log,
-        way_back::{Earlier, How, WayBack},
+    adapters::{
+        layout::Layout,
+        packages::{
+            log::Log,
+            way_back::{Earlier, How, WayBack},
+        },
     },
-    core::plan::{PackageChange, Plan, PlanId},
+    core::packages::plan::{PackageChange, Plan, PlanId},
 };
 
 /// A way back that may be gone: everything has been verified, and other package managers wait.

@@ -7,15 +7,16 @@ use super::{
 use crate::{
     adapters::{
         apt::{
-            AptError, Layout, apt_get, durable,
+            AptError, apt_get, durable,
             installed::{self, Installed},
             removals, repair, resolve,
             simulation::{self, Install, Simulation},
             sources, status,
         },
+        layout::Layout,
         packages::way_back::How,
     },
-    core::plan::PackageChange,
+    core::packages::plan::PackageChange,
 };
 
 /// What keeps a system that is in order from going back: something installed since then needs what

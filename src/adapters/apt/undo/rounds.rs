@@ -6,15 +6,16 @@ use super::{Ready, obstacle};
 use crate::{
     adapters::{
         apt::{
-            AptError, Layout, apt_get, hooks,
+            AptError, apt_get, hooks,
             installed::{self, Installed},
             locks::{self, FrontendLock},
             repository::{self, Repository},
             resolve, scripts, simulation,
         },
         command::Command,
+        layout::Layout,
     },
-    core::plan::PackageChange,
+    core::packages::plan::PackageChange,
 };
 
 /// The one call of apt that goes all the way back.

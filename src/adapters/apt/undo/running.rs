@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use crate::{
     adapters::{
-        apt::{AptError, Layout, apt_get},
+        apt::{AptError, apt_get},
         kernel,
+        layout::Layout,
         packages::way_back::{How, WayBack},
     },
-    core::plan::Plan,
+    core::packages::plan::Plan,
 };
 
 /// The names of the plan's new packages that stay.

@@ -50,7 +50,7 @@ use crate::{
             listing::Listing,
             release::{Release, may_be_image},
         },
-        plan::{SystemImage, hex},
+        packages::plan::{SystemImage, hex},
     },
     observe::logging::chain,
 };

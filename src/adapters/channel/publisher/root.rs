@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use tough::schema::{KeyHolder, RoleType, Root, Signed};
 
 use super::{PublishError, Publisher, Result, SPEC, metadata, role, sign, stamp, write};
-use crate::{adapters::channel::keys::KeyFile, core::plan::hex, observe::logging::chain};
+use crate::{adapters::channel::keys::KeyFile, core::packages::plan::hex, observe::logging::chain};
 
 /// Whose keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 use std::{fs, io, os::unix::fs::DirBuilderExt, path::Path};
 
 use super::{
-    super::{Layout, PackageError, plans},
+    super::{PackageError, plans},
     error::{SnapshotError, Unfit},
     nested,
     subvolume::{Subvolume, mounted},
     top::{Top, delete, exchange, number, snapshot},
 };
-use crate::{core::plan::PlanId, observe::logging::chain};
+use crate::{adapters::layout::Layout, core::packages::plan::PlanId, observe::logging::chain};
 
 /// Takes a snapshot of the root before a plan, durably. Those of other plans are removed, but not one
 /// that may be needed yet.

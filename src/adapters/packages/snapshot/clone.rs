@@ -1,7 +1,7 @@
 //! Taking a snapshot of a root on ZFS, and going back to a copy of it.
 
 use super::{
-    super::{Layout, PackageError, plans},
+    super::{PackageError, plans},
     boot,
     dataset::{Dataset, find, pool_of},
     error::{SnapshotError, Unfit},
@@ -9,7 +9,7 @@ use super::{
     subvolume::source,
     zfs::{self, Pool, Shown},
 };
-use crate::{core::plan::PlanId, observe::logging::chain};
+use crate::{adapters::layout::Layout, core::packages::plan::PlanId, observe::logging::chain};
 
 /// Which file system is the root now, and what its pool has.
 pub(super) async fn mounted(layout: &Layout) -> Result<(String, Pool), SnapshotError> {

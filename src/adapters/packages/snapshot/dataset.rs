@@ -6,7 +6,7 @@ use super::{
     error::Unfit,
     zfs::{Pool, Shown},
 };
-use crate::core::plan::PlanId;
+use crate::core::packages::plan::PlanId;
 
 /// What asks the pool, at the kernel's command line.
 const ASK: &str = "zfs:AUTO";

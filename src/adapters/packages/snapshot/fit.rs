@@ -8,7 +8,6 @@ use std::{
 };
 
 use super::{
-    super::Layout,
     clone, dataset,
     error::{SnapshotError, Unfit},
     lvm, nested,
@@ -16,7 +15,10 @@ use super::{
     subvolume::{self, mounted, starts_by_name},
     thin, volume, zfs,
 };
-use crate::{adapters::mounts::unescaped, config::settings::Snapshot as Choice};
+use crate::{
+    adapters::{layout::Layout, mounts::unescaped},
+    config::settings::Snapshot as Choice,
+};
 
 /// What packages consist of, and what is known of them: all of it has to go back together.
 const PARTS: [&str; 4] = ["etc", "usr", "var/lib/dpkg", "var/lib/apt"];

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     super::{
-        Layout, PackageError,
+        PackageError,
         plans::{self, Way},
     },
     clone,
@@ -14,7 +14,9 @@ use super::{
     thin,
     volume::Volume,
 };
-use crate::{config::settings::Snapshot as Choice, core::plan::PlanId};
+use crate::{
+    adapters::layout::Layout, config::settings::Snapshot as Choice, core::packages::plan::PlanId,
+};
 
 /// What is the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,13 +8,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    super::Layout,
-    error::{SnapshotError, Unfit},
-};
+use super::error::{SnapshotError, Unfit};
 use crate::{
-    adapters::mounts::{self, Mount},
-    core::plan::PlanId,
+    adapters::{
+        layout::Layout,
+        mounts::{self, Mount},
+    },
+    core::packages::plan::PlanId,
 };
 
 /// Where snapshots lie in the top level of the file system, and roots that were gone back from.

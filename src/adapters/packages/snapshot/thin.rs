@@ -3,14 +3,14 @@
 use std::{fs, os::unix::fs::MetadataExt};
 
 use super::{
-    super::{Layout, PackageError, plans},
+    super::{PackageError, plans},
     boot,
     error::{SnapshotError, Unfit},
     lvm::{self, Shown},
     root::{Root, gone_back},
     volume::{Volume, snapshot_name, taken_for},
 };
-use crate::{core::plan::PlanId, observe::logging::chain};
+use crate::{adapters::layout::Layout, core::packages::plan::PlanId, observe::logging::chain};
 
 /// Takes a snapshot of the root before a plan, and remembers what `/boot` has in it. Those of other
 /// plans are removed, but not one that may be needed yet.

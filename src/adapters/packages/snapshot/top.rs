@@ -14,11 +14,13 @@ use rustix::{
 };
 
 use super::{
-    super::Layout,
     error::SnapshotError,
     subvolume::{FOLDER, Subvolume},
 };
-use crate::{adapters::command::Command, core::plan::PlanId};
+use crate::{
+    adapters::{command::Command, layout::Layout},
+    core::packages::plan::PlanId,
+};
 
 /// Where it is mounted: in /run, where nothing is ever removed with all that is below it.
 const PLACE: &str = "run/lockkeeper-executor/top";

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{error::Unfit, lvm::Shown};
-use crate::core::plan::PlanId;
+use crate::core::packages::plan::PlanId;
 
 /// How full a pool may be, in percent, of data and of metadata: a full one stops the root.
 const FULL: f64 = 80.0;

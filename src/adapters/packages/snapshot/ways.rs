@@ -2,7 +2,7 @@
 
 use super::{
     super::{
-        Layout, PackageError,
+        PackageError,
         plans::{self, Outcome},
     },
     btrfs, check, clone,
@@ -11,8 +11,9 @@ use super::{
     thin,
 };
 use crate::{
+    adapters::layout::Layout,
     config::settings::Snapshot as Choice,
-    core::plan::{Plan, PlanId},
+    core::packages::plan::{Plan, PlanId},
     observe::logging::chain,
 };
 

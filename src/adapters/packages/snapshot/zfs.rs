@@ -1,7 +1,7 @@
 //! ZFS's own programs, and what they tell of a pool.
 
 use super::{error::SnapshotError, outside};
-use crate::core::plan::PlanId;
+use crate::core::packages::plan::PlanId;
 
 /// The door of the kernel's module. Where it is missing we have no devices at all.
 const DOOR: &str = "/dev/zfs";

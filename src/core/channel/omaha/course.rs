@@ -159,7 +159,7 @@ mod tests {
     use super::*;
     use crate::core::{
         channel::omaha::event::{Code, Kind, Outcome},
-        state::Cause,
+        cycle::state::Cause,
     };
 
     fn course() -> Course {

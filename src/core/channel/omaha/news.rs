@@ -1,7 +1,7 @@
 //! Which changes of the agent's state a server hears of.
 
 use super::event::{Code, Kind, Outcome};
-use crate::core::state::{Cause, Ended, Job, Phase, State, SupplyTask};
+use crate::core::cycle::state::{Cause, Ended, Job, Phase, State, SupplyTask};
 
 /// What has come of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,9 +106,11 @@ mod tests {
 
     use super::*;
     use crate::core::{
-        effect::EffectId,
-        plan::{PackageChange, Plan},
-        state::{Staged, Undone},
+        cycle::{
+            effect::EffectId,
+            state::{Staged, Undone},
+        },
+        packages::plan::{PackageChange, Plan},
         time::{BootId, Mono, Now},
     };
 

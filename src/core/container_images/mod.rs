@@ -1,0 +1,6 @@
+//! Newer images for running containers: which are pulled, and which containers are recreated.
+
+pub mod beside;
+pub mod pull;
+pub mod recreate;
+pub mod rollback;

@@ -1,0 +1,163 @@
+//! What an admin does not want to be disturbed: a *yes* keeps a cycle from going on.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    state::Job,
+    verdict::{Verdict, Word},
+};
+use crate::core::workloads::health::Evidence;
+
+/// What kind of blocker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    /// Somebody is logged in. A reboot that was asked for with "now" does not wait for them.
+    Users,
+    /// A unit of `blockers.units` runs.
+    Units,
+    /// Alerts fire.
+    Alerts,
+    /// The machine runs on battery.
+    Power,
+    /// What is staged would be refused.
+    Plan,
+    /// A job or a deployment is at work, or something is still starting.
+    Work,
+    /// Somebody tries an image by hand: a reboot would start it, or leave it.
+    Trial,
+    /// Somebody installs or removes packages.
+    PackagesAtWork,
+    /// Packages are half installed. An update finishes that before it begins.
+    PackagesBroken,
+    /// Somebody has just changed packages, and may go on. Who asks for a reboot does not wait for that.
+    PackagesChanged,
+}
+
+impl Kind {
+    fn blocks(self, text: String) -> Verdict {
+        match self {
+            Self::Users => Verdict::new(Word::UsersLoggedIn, text),
+            Self::Units => Verdict::new(Word::UnitRunning, text),
+            Self::Alerts => Verdict::new(Word::AlertsFiring, text),
+            Self::Work => Verdict::new(Word::AtWork, text),
+            Self::Plan => {
+                Verdict::new(Word::PlanRefused, format!("what is staged is not installed: {text}"))
+            }
+            Self::Trial => Verdict::new(Word::ImageTried, text),
+            Self::Power => Verdict::new(Word::OnBattery, format!("on battery: {text}")),
+            Self::PackagesAtWork => {
+                let text = format!("packages are being installed or removed: {text}");
+                Verdict::new(Word::PackagesAtWork, text)
+            }
+            Self::PackagesBroken => {
+                Verdict::new(Word::PackagesBroken, format!("no reboot is made: {text}"))
+            }
+            Self::PackagesChanged => {
+                let text = format!("{text}: a reboot waits until five minutes after that");
+                Verdict::new(Word::PackagesChanged, text)
+            }
+        }
+    }
+
+    fn is_unknown(self, why: &str) -> Verdict {
+        let what = match self {
+            Self::Users => "who is logged in",
+            Self::Units => "which units run",
+            Self::Alerts => "which alerts fire",
+            Self::Work => "what is at work",
+            Self::Plan => "whether what is staged may be installed",
+            Self::Trial => "whether an image is tried by hand",
+            Self::Power => "whether the machine runs on battery",
+            Self::PackagesAtWork | Self::PackagesBroken | Self::PackagesChanged => {
+                "whether packages are being installed"
+            }
+        };
+        Verdict::new(Word::ProbeUnknown, format!("{what} cannot be told: {why}"))
+    }
+}
+
+/// One look at one kind of blocker.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Blocker {
+    /// Which.
+    pub kind: Kind,
+    /// *Yes* = it blocks; each reason is a sentence.
+    pub evidence: Evidence,
+}
+
+impl Blocker {
+    /// What was seen of one kind.
+    #[must_use]
+    pub fn new(kind: Kind, evidence: Evidence) -> Self {
+        Self { kind, evidence }
+    }
+
+    /// Why what is staged would be refused, for certain.
+    #[must_use]
+    pub fn refuses_plan(&self) -> Option<String> {
+        match (&self.evidence, self.kind) {
+            (Evidence::Yes { reasons }, Kind::Plan) => Some(reasons.join("; ")),
+            _ => None,
+        }
+    }
+}
+
+/// May a job go on, by these? Unknown is a no.
+///
+/// # Errors
+/// The verdict of the first that forbids it.
+pub fn clear(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
+    let counts = |blocker: &&Blocker| match blocker.kind {
+        // Who asks for a reboot now is usually logged in.
+        Kind::Users => !job.now,
+        Kind::PackagesBroken => job.plan.is_none() || job.at_boot,
+        Kind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
+        _ => true,
+    };
+    blockers.iter().filter(counts).try_for_each(|blocker| match &blocker.evidence {
+        Evidence::No => Ok(()),
+        Evidence::Yes { reasons } => Err(blocker.kind.blocks(reasons.join("; "))),
+        Evidence::Unknown { why } => Err(blocker.kind.is_unknown(why)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_blocks_by_its_word_and_only_users_give_way_to_now() {
+        let job = |now| Job {
+            plan: None,
+            reason: String::new(),
+            always_reboot: true,
+            now,
+            at_boot: false,
+            image: false,
+            ..Job::default()
+        };
+        let yes = || Evidence::Yes { reasons: vec!["anna is logged in".into()] };
+        let unknown = || Evidence::Unknown { why: "no answer".into() };
+        let code = |now, blockers: &[Blocker]| clear(&job(now), blockers).map_err(|v| v.code);
+        assert_eq!(code(false, &[]), Ok(()));
+        assert_eq!(code(false, &[Blocker::new(Kind::Users, Evidence::No)]), Ok(()));
+        assert_eq!(code(false, &[Blocker::new(Kind::Users, yes())]), Err("users-logged-in".into()));
+        assert_eq!(
+            code(false, &[Blocker::new(Kind::Users, unknown())]),
+            Err("probe-unknown".into())
+        );
+        for (kind, evidence, expected) in [
+            (Kind::Users, yes(), Ok(())),
+            (Kind::Users, unknown(), Ok(())),
+            (Kind::Units, yes(), Err("unit-running".to_owned())),
+            (Kind::Alerts, unknown(), Err("probe-unknown".to_owned())),
+            (Kind::Power, yes(), Err("on-battery".to_owned())),
+            (Kind::Plan, yes(), Err("plan-refused".to_owned())),
+            (Kind::Trial, yes(), Err("image-tried".to_owned())),
+            (Kind::Work, yes(), Err("at-work".to_owned())),
+        ] {
+            assert_eq!(code(true, &[Blocker::new(kind, evidence)]), expected, "{kind:?}");
+        }
+    }
+}

@@ -1,0 +1,459 @@
+//! Why is this machine (not) being updated or rebooted? The one source for CLI, D-Bus and
+//! journal.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    gate, patience,
+    policy::Policy,
+    state::{HoldOff, Job, Phase, State, SupplyTask, Task},
+    verdict::{Concern, Verdict, Word},
+};
+use crate::core::{
+    lock::semaphore::{Holder, SlotsView, Views},
+    packages::{
+        choice::{SPACE, faulty::FAULTY, upgrade::NEW_RELEASE},
+        plan::PlanId,
+    },
+    reboot::reboots::answered,
+    time::Now,
+    workloads::health::Evidence,
+};
+
+/// At most so many packages are named in a sentence.
+const NAMED: usize = 5;
+
+/// The answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The one thing that decides now.
+    pub verdict: Verdict,
+    /// What else an admin should know (a failing check, a denied plan, …).
+    pub also: Vec<Verdict>,
+}
+
+/// Explains `state`. Every wait has a reason: there is always a verdict.
+#[must_use]
+pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
+    let verdict = verdict(state, policy, now);
+    let mut also: Vec<Verdict> = [
+        state.supply.problem.clone(),
+        store_problem(state),
+        reboot_unknown(state),
+        useless_reboot(state),
+        state.unfinished.clone(),
+        refused(state).filter(|_| !says_why(&verdict, state)),
+        last_attempt(state, policy, now),
+        requested(state, &verdict),
+        halted(state).filter(|_| state.phase.held().is_none()),
+    ]
+    .into_iter()
+    .flatten()
+    .chain(slow_check(state, now))
+    .chain(denied(state))
+    .chain(faulty(state))
+    .chain(upgrade(state))
+    .chain(no_room(state))
+    .chain(hole(state))
+    .chain(retrying(state))
+    .chain(last(state))
+    .chain(cure(state, policy))
+    .chain(patience::explain(state))
+    .filter(|other| other.code != verdict.code)
+    .collect();
+    also.dedup();
+    Explanation { verdict, also }
+}
+
+fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
+    let at = state.entered.wall;
+    let doing = |word: Word, text: String| Verdict::new(word, text).since(at);
+    if let Some(awaited) = patience::explain(state)
+        && !matches!(state.phase, Phase::Failed { .. })
+    {
+        return awaited;
+    }
+    match &state.phase {
+        Phase::Steady => idle(state, policy, now),
+        Phase::Probing { job } => {
+            doing(Word::Probing, format!("looking for blockers before {}", what(job)))
+        }
+        Phase::Queued { job } => queued(state, policy, job, at),
+        Phase::Leaving => doing(Word::Leaving, "taking the ticket out of the queue".to_owned()),
+        Phase::Preflight { job } => doing(
+            Word::Preflight,
+            format!("the slot is held; looking once more before {}", what(job)),
+        ),
+        Phase::Draining { job } => doing(Word::Draining, format!("draining before {}", what(job))),
+        Phase::Recording { .. } => {
+            doing(Word::Recording, "writing down what is running".to_owned())
+        }
+        Phase::Applying { job, .. } if job.image => {
+            doing(Word::Applying, format!("seeing whether the machine runs {}", what(job)))
+        }
+        Phase::Applying { job, .. } => doing(Word::Applying, format!("installing {}", what(job))),
+        Phase::Deciding { .. } => {
+            doing(Word::Deciding, "reading whether a reboot is needed".to_owned())
+        }
+        Phase::Rebooting { reasons, requests, .. } => doing(
+            Word::Rebooting,
+            format!("rebooting because of {} (request {requests})", reasons.join(", ")),
+        ),
+        Phase::Restoring { .. } => {
+            doing(Word::Restoring, "starting what was running before".to_owned())
+        }
+        Phase::Verifying { failing, healthy_since: None, .. } if !failing.is_empty() => {
+            doing(Word::NotHealthy, format!("not healthy yet: {}", failing.join("; ")))
+        }
+        Phase::Verifying { .. } => {
+            doing(Word::Verifying, "healthy so far; watching until it has settled".to_owned())
+        }
+        Phase::Confirming { .. } => {
+            doing(Word::Confirming, "making the new state the good one".to_owned())
+        }
+        Phase::Returning { .. } => {
+            doing(Word::Returning, "putting the node back into service".to_owned())
+        }
+        Phase::Undoing { job, reason, .. } if job.image => {
+            doing(Word::Undoing, format!("going back to the system from before: {reason}"))
+        }
+        Phase::Undoing { reason, .. } => {
+            doing(Word::Undoing, format!("going back to the packages from before: {reason}"))
+        }
+        Phase::Releasing { .. } => match &state.task {
+            Task::Later { error, .. } if !error.is_empty() => {
+                doing(Word::Releasing, format!("the slot is not given back yet: {error}"))
+            }
+            _ => doing(Word::Releasing, "giving the slot back".to_owned()),
+        },
+        Phase::Failed { job, reason, halted, .. } => {
+            doing(Word::Failed, failed(job, reason, *halted))
+        }
+    }
+}
+
+fn failed(job: &Job, reason: &str, halted: bool) -> String {
+    let what = match job {
+        Job { plan: Some(_), .. } => "the update failed",
+        Job { rehearsal: true, .. } => "the rehearsal shows what does not survive a reboot",
+        Job { .. } => "this machine is not healthy after a reboot",
+    };
+    let group = if halted { "is halted" } else { "is being halted" };
+    format!(
+        "{what}: {reason}; the slot is kept and the group {group} (repair this machine, then `rebootctl \
+         resume`; or take it as it is: `rebootctl accept`)"
+    )
+}
+
+/// What a person has decided, or has asked to see, in the last cycle.
+fn last(state: &State) -> Option<Verdict> {
+    let last = state.last.as_ref()?;
+    if last.rehearsal {
+        let text = "a reboot was rehearsed, and everything that ran before it came back";
+        return Some(Verdict::new(Word::Rehearsed, text).since(last.at));
+    }
+    let accepted = last.accepted.as_ref()?;
+    let why = if accepted.why.is_empty() { String::new() } else { format!(" ({})", accepted.why) };
+    let text =
+        format!("{} took this machine as it was{why}: {}", accepted.by, accepted.what.join("; "));
+    Some(Verdict::new(Word::Accepted, text).since(accepted.at))
+}
+
+/// A newer version that a failed machine waits to try.
+fn cure(state: &State, policy: &Policy) -> Option<Verdict> {
+    let Phase::Failed { job, .. } = &state.phase else { return None };
+    let next = gate::cure(state, policy, job)?;
+    let text = format!(
+        "another update is staged and may be the cure ({}): it is installed after `rebootctl resume`",
+        next.reason
+    );
+    Some(Verdict::new(Word::CureStaged, text))
+}
+
+fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
+    if let Some(job) = gate::wanted(state, policy) {
+        return match gate::may_begin(state, policy, now, &job) {
+            Ok(()) => Verdict::new(Word::Ready, format!("about to queue for {}", what(&job))),
+            Err(verdict) => verdict,
+        };
+    }
+    match &state.supply.task {
+        SupplyTask::Checking { .. } => {
+            let usual = || Verdict::new(Word::Checking, "checking for updates");
+            return slow_check(state, now).unwrap_or_else(usual);
+        }
+        SupplyTask::Staging { plan, .. } => {
+            let text = format!("staging {} ({})", plan.id.short(), plan.in_short());
+            return Verdict::new(Word::Staging, text);
+        }
+        SupplyTask::Idle => {}
+    }
+    if state.staged.as_ref().is_some_and(|staged| staged.choice != policy.choice) {
+        let text = "what is staged was chosen by other rules ([packages], [canary]) than those in \
+                    force, and is not installed; the next check replaces it";
+        return Verdict::new(Word::RulesChanged, text);
+    }
+    if let Some(problem) = &state.supply.problem {
+        return problem.clone();
+    }
+    if let Some(denied) = denied(state).next() {
+        return denied;
+    }
+    if let Some(refused) = refused(state) {
+        return refused;
+    }
+    if let Some(faulty) = faulty(state) {
+        return faulty;
+    }
+    if let Some(unfinished) = &state.unfinished {
+        return unfinished.clone();
+    }
+    if let Some(upgrade) = upgrade(state) {
+        return upgrade;
+    }
+    if let Some(no_room) = no_room(state) {
+        return no_room;
+    }
+    if let Some(hole) = hole(state) {
+        return hole;
+    }
+    match state.supply.last_ok {
+        Some(at) => {
+            Verdict::new(Word::UpToDate, "nothing to install and no reboot pending").since(at)
+        }
+        None => Verdict::new(Word::NotChecked, "no check has been made yet"),
+    }
+}
+
+fn queued(state: &State, policy: &Policy, job: &Job, at: Timestamp) -> Verdict {
+    if let Some(problem) = store_problem(state) {
+        return problem;
+    }
+    let Some(views) = &state.store.view else {
+        return Verdict::new(Word::Queued, format!("joining the queue for {}", what(job)))
+            .since(at);
+    };
+    if let Some(halted) = halted(state) {
+        return halted;
+    }
+    let whys = views.iter().filter_map(|(group, view)| {
+        blocked(view, &policy.node).map(|why| format!("{}{why}", of(views, group)))
+    });
+    let text = match whys.collect::<Vec<_>>().join("; ") {
+        none if none.is_empty() => "waiting in the queue for a slot".to_owned(),
+        whys => format!("waiting in the queue: {whys}"),
+    };
+    Verdict::new(Word::Queued, text).since(at)
+}
+
+/// One group goes without saying.
+fn of(views: &Views, group: &str) -> String {
+    if views.len() > 1 { format!("{group}: ") } else { String::new() }
+}
+
+/// Nobody in a group of this machine begins.
+fn halted(state: &State) -> Option<Verdict> {
+    let views = state.store.view.as_ref()?;
+    let halt = views.iter().find_map(|(group, view)| Some((group, view.slots.halt.as_ref()?)));
+    let (group, halt) = halt?;
+    let text = format!(
+        "{}the group is halted by {}: {} (`rebootctl resume` lets it go on)",
+        of(views, group),
+        halt.by,
+        halt.reason
+    );
+    Some(Verdict::new(Word::Halted, text).since(halt.since))
+}
+
+/// A reboot that was asked for, as long as it waits.
+fn requested(state: &State, verdict: &Verdict) -> Option<Verdict> {
+    let (what, since) = match (&state.request, state.at_once) {
+        _ if state.phase.held().is_some() => return None,
+        (Some(request), _) if request.rehearsal => ("a rehearsal of a reboot", request.at),
+        (Some(request), _) => ("a reboot", request.at),
+        (None, Some(at)) => ("an installation at once", at),
+        (None, None) => return None,
+    };
+    let text = format!(
+        "{what} was asked for, and waits (`rebootctl cancel` takes it back): {}",
+        verdict.text
+    );
+    Some(Verdict::new(Word::RebootRequested, text).since(since))
+}
+
+/// What was in the way the last time, until an attempt succeeds: outside the window, too.
+fn last_attempt(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
+    let HoldOff { until, why } = state.hold_off.as_ref()?;
+    let is_over =
+        *until <= now.mono && matches!(state.phase, Phase::Steady | Phase::Probing { .. });
+    let matters = why.word().is_none_or(|word| word.concern() != Concern::None)
+        && !state.refused.as_ref().is_some_and(|refused| why.text.contains(&refused.why))
+        && gate::wanted(state, policy).is_some();
+    let text = format!("the last attempt was given up: {}", why.text);
+    (is_over && matters).then(|| Verdict { text, ..why.clone() })
+}
+
+/// Why `node` gets no slot of this group now, if there is anything to say.
+fn blocked(view: &SlotsView, node: &str) -> Option<String> {
+    if let Some(own) = view.slots.holder(node).filter(|holder| holder.by_hand()) {
+        let why = &own.reason;
+        return Some(format!(
+            "this node's slot was taken by hand ({why}): `rebootctl unlock` first"
+        ));
+    }
+    let before = view.queue.iter().take_while(|ticket| ticket.node != node).last();
+    let queue = before.map(|ticket| format!("after {}", ticket.name));
+    let holder = |h: &Holder| {
+        if h.overdue { format!("{} (overdue)", h.name) } else { h.name.clone() }
+    };
+    let holders: Vec<String> = view.slots.holders.iter().map(holder).collect();
+    let slots = if view.slots.available() == 0 {
+        let (taken, max) = (holders.len(), view.slots.max);
+        Some(format!("{taken} of {max} slot(s) taken by {}", holders.join(", ")))
+    } else if view.settling {
+        Some("the group settles after an unlock".to_owned())
+    } else {
+        None
+    };
+    let whys: Vec<String> = queue.into_iter().chain(slots).collect();
+    (!whys.is_empty()).then(|| whys.join(", "))
+}
+
+fn store_problem(state: &State) -> Option<Verdict> {
+    let (text, since) = state.store.error.as_ref()?;
+    let seen = state.store.at.map_or("never".to_owned(), |at| at.to_string());
+    let text = format!("the lock store cannot be reached: {text}; last seen: {seen}");
+    Some(Verdict::new(Word::LockStoreUnreachable, text).since(*since))
+}
+
+fn reboot_unknown(state: &State) -> Option<Verdict> {
+    match &state.reboot_needed {
+        Evidence::Unknown { why } => Some(Verdict::new(
+            Word::RebootUnknown,
+            format!("cannot tell whether a reboot is needed, so none is made: {why}"),
+        )),
+        Evidence::Yes { .. } | Evidence::No => None,
+    }
+}
+
+/// A check takes seconds; a minute or two where the line is slow.
+const SLOW: Duration = Duration::from_secs(5 * 60);
+
+/// Whatever a check waits for, it is not waited for without a word.
+fn slow_check(state: &State, now: Now) -> Option<Verdict> {
+    let SupplyTask::Checking { .. } = state.supply.task else { return None };
+    let lasts = now.mono.since(state.supply.next_check);
+    let text = format!(
+        "the check for updates has been running for {} minutes: it is stopped after half an hour at the \
+         latest, and tried again",
+        lasts.as_secs() / 60
+    );
+    (lasts >= SLOW).then(|| Verdict::new(Word::CheckSlow, text))
+}
+
+fn useless_reboot(state: &State) -> Option<Verdict> {
+    match &state.reboot_needed {
+        Evidence::Yes { reasons } if answered(reasons, &state.rebooted_for) => Some(Verdict::new(
+            Word::RebootDidNotHelp,
+            format!(
+                "a reboot was made for {} and it is still asked for: not again",
+                reasons.join(", ")
+            ),
+        )),
+        Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
+    }
+}
+
+/// An update that was refused waits, whether it is staged again or not.
+fn refused(state: &State) -> Option<Verdict> {
+    let refused = state.refused.as_ref()?;
+    let names: Vec<&str> = refused.packages.iter().map(|p| p.name.as_str()).take(NAMED).collect();
+    let more = refused.packages.len().saturating_sub(names.len());
+    let of = match (names.join(", "), more) {
+        (none, _) if none.is_empty() => String::new(),
+        (names, 0) => format!(" ({names})"),
+        (names, more) => format!(" ({names} and {more} more)"),
+    };
+    let text = format!("an update{of} waits, since it could not be installed: {}", refused.why);
+    Some(Verdict::new(Word::UpdateWaits, text).since(refused.since))
+}
+
+/// Packages that could not be installed, and are left out.
+fn faulty(state: &State) -> Option<Verdict> {
+    let faulty = state.supply.kept_back.iter().filter(|kept| kept.why.code == FAULTY);
+    let each: Vec<String> =
+        faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
+    let text = format!("an update waits: {}", each.join("; "));
+    (!each.is_empty()).then(|| Verdict::new(Word::UpdateWaits, text))
+}
+
+fn says_why(verdict: &Verdict, state: &State) -> bool {
+    state.refused.as_ref().is_some_and(|refused| verdict.text.contains(&refused.why))
+}
+
+fn denied(state: &State) -> impl Iterator<Item = Verdict> {
+    state.supply.offered.iter().filter_map(|offered: &PlanId| {
+        let denied = state.denied.get(offered)?;
+        let (id, why) = (offered.short(), &denied.reason);
+        let text = format!(
+            "{id} was tried here and failed: {why} (`rebootctl allow {id}` lets it be tried again)"
+        );
+        Some(Verdict::new(Word::Denied, text).since(denied.at))
+    })
+}
+
+/// Somebody upgrades this machine to another release of its distribution.
+fn upgrade(state: &State) -> Option<Verdict> {
+    let why = state.supply.kept_back.iter().map(|kept| &kept.why);
+    let why = why.into_iter().find(|why| why.code == NEW_RELEASE)?;
+    Some(Verdict::new(Word::NewRelease, &why.text))
+}
+
+/// Updates stay behind until somebody makes room.
+fn no_room(state: &State) -> Option<Verdict> {
+    let mut kept = state.supply.kept_back.iter().filter(|kept| kept.why.code == SPACE);
+    let first = kept.next()?;
+    let more = match kept.count() {
+        0 => String::new(),
+        more => format!(" (and {more} more)"),
+    };
+    let text = format!("the update of {}{more} waits: {}", first.name, first.why.text);
+    Some(Verdict::new(Word::NoRoom, text))
+}
+
+/// Security updates that somebody has to do something for.
+fn hole(state: &State) -> Option<Verdict> {
+    let since = state.supply.hole_since?;
+    let open: Vec<_> = state.supply.kept_back.iter().filter(|kept| kept.leaves_a_hole()).collect();
+    let each = open
+        .iter()
+        .take(NAMED)
+        .map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text));
+    let each = each.collect::<Vec<_>>().join("; ");
+    let more = match open.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        more => format!("; and {more} more"),
+    };
+    let text = format!("security updates are kept back: {each}{more}");
+    (!open.is_empty()).then(|| Verdict::new(Word::SecurityWaits, text).since(since))
+}
+
+fn retrying(state: &State) -> Option<Verdict> {
+    match &state.task {
+        Task::Later { error, tries, since, .. } if !error.is_empty() => {
+            let text = format!("{} failed {tries} time(s): {error}", state.phase.word());
+            Some(Verdict::new(Word::Retrying, text).since(*since))
+        }
+        Task::Due | Task::Running { .. } | Task::Later { .. } => None,
+    }
+}
+
+fn what(job: &Job) -> String {
+    match &job.plan {
+        Some(plan) => format!("{} ({})", plan.short(), job.reason),
+        None => format!("a reboot ({})", job.reason),
+    }
+}

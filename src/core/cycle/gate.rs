@@ -1,0 +1,194 @@
+//! May a cycle begin, or go on waiting, now? Each *no* has its verdict.
+
+use super::{
+    policy::Policy,
+    state::{Job, State},
+    verdict::{Verdict, Word},
+};
+use crate::core::{
+    reboot::reboots::answered,
+    time::Now,
+    window::{NotYet, Opening},
+    workloads::health::Evidence,
+};
+
+/// What this node wants to do, if anything: the job of the next cycle.
+#[must_use]
+pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
+    let plan = state
+        .staged
+        .as_ref()
+        .filter(|staged| staged.choice == policy.choice)
+        .map(|staged| &staged.plan)
+        .filter(|plan| !state.denied.contains_key(&plan.id));
+    let pending = pending_reboot(state);
+    let repairs = state.repairs.are_due();
+    // A boot that installs begins with packages that are whole; other updates finish them first.
+    let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
+    let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
+    let plan = plan.filter(|_| !rehearsal);
+    if state.request.is_none() && plan.is_none() && pending.is_none() && !repairs {
+        return None;
+    }
+    let mut reasons = Vec::new();
+    if repairs {
+        reasons.push("packages that are not completely installed".to_owned());
+    }
+    if let Some(plan) = plan {
+        reasons.push(plan.in_short());
+    }
+    reasons.extend(pending.into_iter().flatten().cloned());
+    if rehearsal {
+        reasons.push("a rehearsal of a reboot".to_owned());
+    } else if state.request.is_some() || state.at_once.is_some() {
+        reasons.push("asked by an admin".to_owned());
+    }
+    let image = plan.is_some_and(|plan| plan.image.is_some());
+    Some(Job {
+        plan: plan.map(|plan| plan.id.clone()),
+        reason: reasons.join(", "),
+        always_reboot: state.request.is_some(),
+        now: state.at_once.is_some() || state.request.as_ref().is_some_and(|request| request.now),
+        at_boot: image || (plan.is_some() && policy.at_boot),
+        image,
+        rehearsal,
+        ..Job::default()
+    })
+}
+
+/// What may cure a node on which `failed` has failed: the job of another plan.
+#[must_use]
+pub fn cure(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
+    wanted(state, policy).filter(|next| next.plan.is_some() && next.plan != failed.plan)
+}
+
+/// Is this machine's lock known to have no halt any more?
+#[must_use]
+pub fn is_resumed(state: &State) -> bool {
+    let views = state.store.view.as_ref();
+    views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
+}
+
+/// The reasons of a pending reboot, unless a reboot for all of them was made and did not help.
+#[must_use]
+pub fn pending_reboot(state: &State) -> Option<&Vec<String>> {
+    match &state.reboot_needed {
+        Evidence::Yes { reasons } if !answered(reasons, &state.rebooted_for) => Some(reasons),
+        Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
+    }
+}
+
+/// May `job` begin now?
+///
+/// # Errors
+/// The verdict that forbids it.
+pub fn may_begin(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+    may_wait(state, policy, now, job)?;
+    match opening(policy, now, job) {
+        Some(Opening::OpenButWaiting { why: NotYet::Spread, next, .. }) => Err(Verdict::new(
+            Word::Spread,
+            format!("the window is open; this node's turn in its spread comes {}", when(next)),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// May `job` stay in the queue now (its place in the spread has come before)?
+///
+/// # Errors
+/// The verdict that forbids it.
+pub fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+    if !policy.act {
+        return Err(Verdict::new(
+            Word::StrategyOff,
+            "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
+        ));
+    }
+    if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
+        return Err(hold_off.why.clone());
+    }
+    // A repair may need no reboot.
+    if !repairs(state, job) {
+        not_too_often(state, now, job)?;
+    }
+    match opening(policy, now, job) {
+        None | Some(Opening::Open { .. } | Opening::OpenButWaiting { why: NotYet::Spread, .. }) => {
+            Ok(())
+        }
+        Some(Opening::OpenButWaiting { why: NotYet::TooShort, next, .. }) => Err(Verdict::new(
+            Word::WindowTooShort,
+            format!("too little of the maintenance window is left; the next opens {}", when(next)),
+        )),
+        Some(Opening::Closed { next }) => Err(Verdict::new(
+            Word::WindowClosed,
+            format!("outside every maintenance window; the next opens {}", when(next)),
+        )),
+        Some(Opening::Frozen { reason, next }) => Err(Verdict::new(
+            Word::Frozen,
+            format!("frozen ({reason}); a cycle may begin {}", when(next)),
+        )),
+    }
+}
+
+/// Is `job` to finish what others have left half installed? An update does so itself.
+#[must_use]
+pub fn repairs(state: &State, job: &Job) -> bool {
+    job.plan.is_none() && state.repairs.are_due()
+}
+
+/// Does `job` leave the machine a rest since its last reboot? What an update needs has no limit, unless the
+/// boot for it is made again and again; nor what a person asks for.
+///
+/// # Errors
+/// The verdict that forbids it.
+pub fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
+    let again = job.at_boot && state.in_vain > 0;
+    if job.always_reboot || (job.plan.is_some() && !again) {
+        return Ok(());
+    }
+    state.reboots.may_another(&state.boot_id, now, &job.reason)
+}
+
+/// May a reboot of a cycle already begun be requested now?
+///
+/// # Errors
+/// The verdict that forbids it.
+pub fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+    if job.now || policy.schedule.contains(now.wall) {
+        return Ok(());
+    }
+    Err(Verdict::new(
+        Word::WindowClosed,
+        "the maintenance window closed before the reboot; it will be made in the next one",
+    ))
+}
+
+/// May the slot be used, by what the probe saw? Unknown is a no.
+///
+/// # Errors
+/// The verdict that forbids it.
+pub fn clear(inhibitors: &Evidence, quorum: &Evidence) -> Result<(), Verdict> {
+    let no = |word: Word, what: &str, evidence: &Evidence| match evidence {
+        Evidence::No => Ok(()),
+        Evidence::Yes { reasons } => {
+            Err(Verdict::new(word, format!("{what}: {}", reasons.join("; "))))
+        }
+        Evidence::Unknown { why } => {
+            Err(Verdict::new(Word::ProbeUnknown, format!("{what}: cannot be told: {why}")))
+        }
+    };
+    no(Word::Inhibited, "shutdown is inhibited", inhibitors)?;
+    no(Word::QuorumAtRisk, "etcd's quorum is at risk", quorum)
+}
+
+fn opening(policy: &Policy, now: Now, job: &Job) -> Option<Opening> {
+    if job.now {
+        return None;
+    }
+    let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
+    Some(policy.schedule.at(now.wall, policy.place(release)))
+}
+
+fn when(next: Option<jiff::Timestamp>) -> String {
+    next.map_or_else(|| "never".to_owned(), |at| format!("at {at}"))
+}

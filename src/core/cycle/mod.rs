@@ -1,0 +1,17 @@
+//! One update of one machine: its state, the events that change it, and the effects that follow.
+
+pub mod blocker;
+pub mod effect;
+pub mod event;
+pub mod explain;
+pub mod gate;
+pub mod hook;
+pub mod invariants;
+pub mod job;
+pub mod patience;
+pub mod policy;
+pub mod progress;
+pub mod resume;
+pub mod state;
+pub mod step;
+pub mod verdict;

@@ -1,0 +1,196 @@
+//! Checking and staging: beside the cycle, and never while a slot is held.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Effect, Machine, Outcome, SupplyTask};
+use crate::core::{
+    cycle::{
+        event::Again,
+        policy::Policy,
+        state::Staged,
+        verdict::{Verdict, Word},
+    },
+    packages::{choice::KeptBack, plan::Plan, unfinished::Unfinished},
+    reboot::reboots::answered,
+    workloads::health::Evidence,
+};
+
+/// Shortest time between a failure and the next check; doubled with each further one.
+const FIRST_RETRY: Duration = Duration::from_secs(20);
+/// Longest time between a failure and the next check.
+const LONGEST_RETRY: Duration = Duration::from_secs(4 * 3600);
+/// And no longer than so many usual times between checks.
+const MOST_INTERVALS: u32 = 6;
+
+/// Between two looks at a connection that was metered.
+const METERED_PAUSE: Duration = Duration::from_secs(300);
+
+impl Machine<'_> {
+    /// Starts a check that is due.
+    pub(super) fn advance_supply(&mut self) {
+        let idle = self.state.supply.task == SupplyTask::Idle;
+        let due = self.state.supply.next_check <= self.now.mono;
+        if idle && due && self.state.may_check() {
+            let id = self.order(Effect::Check);
+            self.state.supply.checks += 1;
+            self.state.supply.next_check = self.now.mono;
+            self.state.supply.task = SupplyTask::Checking { id };
+        }
+    }
+
+    /// Under a changed policy the next check comes no later than if it had been in force all along; a
+    /// plan that was chosen by other rules is replaced at once.
+    pub(super) fn hasten_check(&mut self) {
+        let refused = self.state.refused.is_some();
+        if self.state.staged.as_ref().map_or(refused, |s| s.choice != self.policy.choice) {
+            self.state.supply.next_check = self.now.mono;
+        }
+        let policy = self.policy;
+        let checked = self.state.supply.last_ok.is_some();
+        let base = if checked { policy.check_interval } else { policy.check_first };
+        let delay =
+            Policy::varied(base, policy.check_spread, &policy.node, self.state.supply.checks);
+        let latest = self.now.mono.plus(delay);
+        self.state.supply.next_check = self.state.supply.next_check.min(latest);
+    }
+
+    pub(super) fn take_supply_outcome(&mut self, outcome: Outcome) {
+        match (self.state.supply.task.clone(), outcome) {
+            (
+                SupplyTask::Checking { .. },
+                Outcome::Checked { plan, kept_back, reboot, choice, again },
+            ) => {
+                let hole = kept_back.iter().any(KeptBack::leaves_a_hole);
+                let since = self.state.supply.hole_since.unwrap_or(self.now.wall);
+                self.state.supply.hole_since = hole.then_some(since);
+                self.state.supply.kept_back = kept_back;
+                self.state.supply.again = again;
+                self.take_check(plan, reboot, choice);
+            }
+            (SupplyTask::Checking { .. }, Outcome::Failed(error)) => {
+                self.supply_failed(Word::CheckFailed, &format!("the check failed: {error}"));
+            }
+            (SupplyTask::Staging { plan, choice, .. }, Outcome::Staged) => {
+                self.state.staged = Some(Staged { plan, at: self.now.wall, choice });
+                self.supply_succeeded();
+            }
+            (SupplyTask::Checking { .. } | SupplyTask::Staging { .. }, Outcome::Metered(why)) => {
+                self.supply_waits(&why);
+            }
+            (SupplyTask::Staging { plan, .. }, Outcome::Failed(error)) => {
+                let text = format!("staging {} failed: {error}", plan.id.short());
+                self.supply_failed(Word::StageFailed, &text);
+            }
+            (task, outcome) => {
+                // An answer of another kind than the order: the outside is confused, not we.
+                self.ignore(&format!("{} does not answer {task:?}", outcome.word()));
+                self.supply_failed(Word::CheckFailed, "the check was answered with something else");
+            }
+        }
+    }
+
+    pub(super) fn take_packages(&mut self, seen: &Unfinished) {
+        if let Some(installed) = &seen.installed {
+            self.state.reboots.see(installed);
+        }
+        self.state.repairs.see(seen);
+        let since = self.state.unfinished.as_ref().and_then(|before| before.since);
+        let since = since.unwrap_or(self.now.wall);
+        self.state.unfinished = seen.verdict().map(|verdict| verdict.since(since));
+    }
+
+    fn take_check(&mut self, plan: Option<Plan>, reboot: Evidence, choice: String) {
+        self.state.supply.last_ok = Some(self.now.wall);
+        self.state.supply.offered = plan.as_ref().map(|plan| plan.id.clone());
+        match &reboot {
+            Evidence::No => self.state.rebooted_for.clear(),
+            // What has been answered since asks anew when it comes again.
+            Evidence::Yes { reasons } if answered(reasons, &self.state.rebooted_for) => {
+                self.state.rebooted_for.clone_from(reasons);
+            }
+            Evidence::Yes { .. } | Evidence::Unknown { .. } => {}
+        }
+        self.state.reboot_needed = reboot;
+        match plan {
+            Some(plan) if self.state.denied.contains_key(&plan.id) => {
+                self.state.staged = None;
+                self.supply_succeeded();
+            }
+            Some(plan) => match &mut self.state.staged {
+                Some(staged) if staged.plan.id == plan.id => {
+                    staged.choice = choice;
+                    self.supply_succeeded();
+                }
+                _ => {
+                    let id = self.order(Effect::Stage(plan.id.clone()));
+                    self.state.supply.task = SupplyTask::Staging { id, plan, choice };
+                }
+            },
+            None => {
+                self.state.staged = None;
+                self.state.refused = None;
+                self.supply_succeeded();
+            }
+        }
+    }
+
+    fn supply_succeeded(&mut self) {
+        self.state.supply.problem = None;
+        self.state.supply.task = SupplyTask::Idle;
+        let Again { wait, at, unseen } = self.state.supply.again;
+        let delay = if unseen {
+            self.failed_once_more()
+        } else {
+            self.state.supply.failures = 0;
+            Policy::varied(
+                wait.unwrap_or(self.policy.check_interval),
+                self.policy.check_spread,
+                &self.policy.node,
+                self.state.supply.checks,
+            )
+        };
+        // A moment that the clock has passed meanwhile is one second away.
+        let until = |at: Timestamp| {
+            Duration::try_from(at.duration_since(self.now.wall)).unwrap_or(Duration::ZERO)
+        };
+        let delay = at.map_or(delay, |at| delay.min(until(at).max(Duration::from_secs(1))));
+        self.state.supply.next_check = self.now.mono.plus(delay);
+    }
+
+    /// What is to be fetched waits for another connection. That is no failure.
+    fn supply_waits(&mut self, why: &str) {
+        self.problem(Verdict::new(Word::Metered, why));
+        let delay = METERED_PAUSE.min(self.policy.check_interval);
+        self.state.supply.next_check = self.now.mono.plus(delay);
+    }
+
+    fn supply_failed(&mut self, word: Word, text: &str) {
+        self.problem(Verdict::new(word, text));
+        let delay = self.failed_once_more();
+        self.state.supply.next_check = self.now.mono.plus(delay);
+    }
+
+    /// Says why nothing is checked or staged, and since when.
+    fn problem(&mut self, found: Verdict) {
+        let supply = &mut self.state.supply;
+        let since = supply
+            .problem
+            .as_ref()
+            .filter(|problem| problem.code == found.code)
+            .and_then(|problem| problem.since)
+            .unwrap_or(self.now.wall);
+        supply.problem = Some(found.since(since));
+        supply.task = SupplyTask::Idle;
+    }
+
+    /// Counts a failure; answers with how long to wait after it.
+    fn failed_once_more(&mut self) -> Duration {
+        let before = self.state.supply.failures;
+        self.state.supply.failures = before.saturating_add(1);
+        let most = self.policy.check_interval.max(Duration::from_secs(1));
+        let doubled = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(before));
+        doubled.min(LONGEST_RETRY).min(most.saturating_mul(MOST_INTERVALS))
+    }
+}

@@ -1,0 +1,149 @@
+//! Is the node well again? After an update or a reboot, and after an update that failed.
+
+use std::time::Duration;
+
+use super::{Machine, Outcome, Phase, cycle::MAX_TRIES};
+use crate::core::{
+    cycle::state::{Cause, Job, Task},
+    time::Mono,
+    workloads::health::{Awaited, HealthReport},
+};
+
+/// Between two looks at a node whose update failed. Shorter than the executor stays without a call:
+/// it remembers from look to look what keeps restarting.
+const FAILED_POLL: Duration = Duration::from_secs(15);
+
+impl Machine<'_> {
+    pub(super) fn restored(&mut self, job: Job, outcome: Outcome) {
+        match outcome {
+            Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
+            // What could not be restored shows up as not healthy.
+            Outcome::Restored(_) | Outcome::Failed(_) => {
+                self.go(Phase::Verifying { job, healthy_since: None, failing: Vec::new() });
+            }
+            other => self.confused(&other),
+        }
+    }
+
+    pub(super) fn verified(&mut self, job: Job, healthy_since: Option<Mono>, outcome: Outcome) {
+        let report = match report(outcome) {
+            Ok(report) => report,
+            Err(other) => return self.confused(&other),
+        };
+        if job.accepted.is_some() {
+            return self.go(Phase::Confirming { job });
+        }
+        let (healthy, HealthReport { failing, missing, ties, awaited }) =
+            (report.healthy(), report);
+        self.state.patience.look(awaited, self.now.mono);
+        let used = self.state.patience.used(self.state.entered.mono, self.now.mono);
+        if healthy {
+            let since = healthy_since.unwrap_or(self.now.mono);
+            if self.now.mono.since(since) >= self.policy.verify_settle {
+                return self.go(Phase::Confirming { job });
+            }
+            self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
+        } else if self.state.patience.awaited.is_empty() && used >= self.policy.verify_timeout {
+            return self.unhealthy(job, &[failing, ties].concat(), missing);
+        } else {
+            self.state.phase = Phase::Verifying { job, healthy_since: None, failing };
+        }
+        self.later(self.poll(), String::new());
+    }
+
+    pub(super) fn confirmed(&mut self, job: Job, outcome: Outcome) {
+        match outcome {
+            Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
+            // The next boot would leave it, and nobody would know.
+            Outcome::Failed(error) if job.is_trial() => {
+                self.fail(job, Cause::Health, format!("it cannot be confirmed: {error}"));
+            }
+            // The node is healthy; a stage that cannot be cleaned up must not keep the fleet waiting.
+            Outcome::Confirmed | Outcome::Failed(_) => self.leave(job),
+            other => self.confused(&other),
+        }
+    }
+
+    pub(super) fn failed_answered(&mut self, job: Job, cause: Cause, outcome: Outcome) {
+        let Phase::Failed { halted, healthy_since, reason, .. } = self.state.phase.clone() else {
+            return;
+        };
+        if !halted {
+            match outcome {
+                Outcome::Halted if self.can_undo(&job, cause) => {
+                    self.go(Phase::Undoing { job, cause, reason, halted: true, orders: 0 });
+                }
+                Outcome::Halted => self.halted(job, cause, reason),
+                // The update may be what keeps the halt from being published: etcd may run here.
+                Outcome::Failed(_) if self.can_undo(&job, cause) => {
+                    self.go(Phase::Undoing { job, cause, reason, halted: false, orders: 0 });
+                }
+                Outcome::Failed(error) => self.retry(error),
+                other => self.confused(&other),
+            }
+            return;
+        }
+        let report = match report(outcome) {
+            Ok(report) => report,
+            Err(other) => return self.confused(&other),
+        };
+        let since = report.healthy().then(|| healthy_since.unwrap_or(self.now.mono));
+        let settled = since.is_some_and(|s| self.now.mono.since(s) >= self.policy.verify_settle);
+        // A reboot that may still come keeps the slot, however healthy the node looks meanwhile.
+        if settled && cause != Cause::Reboot {
+            return self.go(Phase::Confirming { job });
+        }
+        self.state.patience.look(report.awaited, self.now.mono);
+        self.state.phase = Phase::Failed { job, cause, reason, halted, healthy_since: since };
+        self.later(FAILED_POLL, String::new());
+    }
+
+    /// What was ordered has not begun, since it would interrupt what is still starting. That was no try.
+    pub(super) fn wait_for(&mut self, awaited: Vec<Awaited>) {
+        if let Phase::Undoing { orders: ordered, .. } | Phase::Rebooting { requests: ordered, .. } =
+            &mut self.state.phase
+        {
+            *ordered = ordered.saturating_sub(1);
+        }
+        self.look_on(awaited);
+    }
+
+    /// An undo or a reboot waits for what is still starting.
+    pub(super) fn looks_on(&self) -> bool {
+        matches!(self.state.phase, Phase::Undoing { .. } | Phase::Rebooting { .. })
+            && !self.state.patience.awaited.is_empty()
+    }
+
+    /// Looks until nothing is starting any more; then what waits for that is ordered.
+    pub(super) fn look_on(&mut self, awaited: Vec<Awaited>) {
+        self.state.patience.look(awaited, self.now.mono);
+        if self.state.patience.awaited.is_empty() {
+            self.state.task = Task::Due;
+        } else {
+            self.later(self.poll(), String::new());
+        }
+    }
+
+    /// The group is halted; what is left is to watch the node.
+    fn halted(&mut self, mut job: Job, cause: Cause, reason: String) {
+        if let Some(undone) = &mut job.undone {
+            undone.halted = true;
+        }
+        // What was seen of the lock may be from before.
+        self.state.store.view = None;
+        self.state.phase = Phase::Failed { job, cause, reason, halted: true, healthy_since: None };
+        self.later(FAILED_POLL, String::new());
+    }
+}
+
+/// What a look says. Not being able to look is wrong, too.
+fn report(outcome: Outcome) -> Result<HealthReport, Box<Outcome>> {
+    match outcome {
+        Outcome::Verified(report) => Ok(report),
+        Outcome::Failed(error) => Ok(HealthReport {
+            failing: vec![format!("health cannot be read: {error}")],
+            ..HealthReport::default()
+        }),
+        other => Err(Box::new(other)),
+    }
+}

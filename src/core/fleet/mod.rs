@@ -1,0 +1,4 @@
+//! The machines that share a lock, as the others see them.
+
+pub mod listed;
+pub mod missed;

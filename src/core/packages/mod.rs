@@ -1,0 +1,9 @@
+//! Which packages are installed, left out or removed.
+
+pub mod canary;
+pub mod choice;
+pub mod denied;
+pub mod old_kernels;
+pub mod plan;
+pub mod removal;
+pub mod unfinished;

@@ -1,0 +1,200 @@
+//! One container as its engine shows it.
+
+use std::{fmt, time::Duration};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{order::Compose, owner::Starter, restore_policy::RestorePolicy, unit::FRESH};
+
+/// A container engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Engine {
+    /// Docker Engine.
+    Docker,
+    /// Podman of root.
+    Podman,
+}
+
+/// A container's restart policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Policy {
+    /// Never by itself.
+    No,
+    /// When it ended with a bad status.
+    OnFailure,
+    /// Unless somebody stopped it.
+    UnlessStopped,
+    /// Always.
+    Always,
+}
+
+/// One container as its engine shows it now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Container {
+    /// Whose it is.
+    pub engine: Engine,
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub id: String,
+    /// The image, as it was named.
+    pub image: String,
+    /// When the engine starts it by itself.
+    pub policy: Policy,
+    /// The unit that runs it.
+    pub unit: Option<String>,
+    /// The engine removes it when it stops.
+    pub removes_itself: bool,
+    /// `running`, `exited`, … as the engine says.
+    pub status: String,
+    /// Running, neither paused nor between two restarts.
+    pub running: bool,
+    /// It ended and the engine is about to start it again.
+    pub restarting: bool,
+    /// What its health check says.
+    pub health: Health,
+    /// So long after its start a failed check says nothing about its health.
+    pub start_period: Duration,
+    /// So long after its start its engine may not know yet whether it is healthy.
+    pub starting_for: Duration,
+    /// What it ended with last.
+    pub exit_code: i64,
+    /// Why its engine could not start it; empty when it could.
+    pub error: String,
+    /// Times the engine has restarted it by itself.
+    pub restarts: u32,
+    /// What it runs, word by word.
+    pub command: Vec<String>,
+    /// When it was made.
+    pub created: Option<Timestamp>,
+    /// When it was started last.
+    pub started: Option<Timestamp>,
+    /// When it ended last.
+    pub finished: Option<Timestamp>,
+    /// Who looks after it, where its labels or its network say so.
+    pub starter: Option<Starter>,
+    /// What its labels say about restoring it.
+    pub restore_policy: RestorePolicy,
+    /// Its place in a project of Compose.
+    pub compose: Option<Compose>,
+    /// Names or ids of containers whose namespaces it shares, or whose volumes it takes.
+    pub joins: Vec<String>,
+    /// The id of a container whose namespace it shares, and that is gone: it cannot be started again.
+    pub lacks: Option<String>,
+    /// Where it listens on the machine's own addresses: ports, or `any` where it shares the machine's network.
+    pub ports: Vec<String>,
+}
+
+impl Container {
+    /// Its engine still waits for it to become healthy, `up` after its start. One that has ended badly
+    /// and was started again only just now is not taken for that: it may do so over and over.
+    #[must_use]
+    pub fn still_starting(&self, up: Duration) -> bool {
+        let again = self.restarts > 0 && up < FRESH.unsigned_abs();
+        let waits = match self.health {
+            Health::Starting => up < self.starting_for,
+            Health::Unhealthy => up < self.start_period,
+            Health::Healthy | Health::Unchecked => false,
+        };
+        self.running && waits && !again
+    }
+}
+
+/// What a container's health check says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// There is none.
+    Unchecked,
+    /// Not yet known.
+    Starting,
+    /// Good.
+    Healthy,
+    /// Bad.
+    Unhealthy,
+}
+
+impl fmt::Display for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        })
+    }
+}
+
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::No => "no",
+            Self::OnFailure => "on-failure",
+            Self::UnlessStopped => "unless-stopped",
+            Self::Always => "always",
+        })
+    }
+}
+
+/// Whether an engine starts a container at boot by itself that ended badly, or well, with the shutdown.
+#[must_use]
+pub fn by_policy(engine: Engine, policy: Policy, ended_badly: bool) -> bool {
+    let starts = match policy {
+        Policy::No => false,
+        Policy::OnFailure => ended_badly,
+        Policy::UnlessStopped | Policy::Always => true,
+    };
+    // Podman has no daemon: what its boot unit did not start, nobody does.
+    engine == Engine::Docker && starts
+}
+
+/// Containers for tests.
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::{Container, Duration, Engine, Health, Policy, RestorePolicy};
+
+    /// A container of Docker that runs, with nothing special about it.
+    pub fn running(name: &str) -> Container {
+        Container {
+            engine: Engine::Docker,
+            name: name.to_owned(),
+            image: "busybox".to_owned(),
+            policy: Policy::No,
+            unit: None,
+            removes_itself: false,
+            status: "running".to_owned(),
+            running: true,
+            restarting: false,
+            health: Health::Unchecked,
+            start_period: Duration::ZERO,
+            starting_for: Duration::ZERO,
+            exit_code: 0,
+            error: String::new(),
+            restarts: 0,
+            command: Vec::new(),
+            created: None,
+            started: None,
+            finished: None,
+            starter: None,
+            id: String::new(),
+            restore_policy: RestorePolicy::default(),
+            compose: None,
+            joins: Vec::new(),
+            lacks: None,
+            ports: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_docker_starts_containers_by_itself_and_only_by_policy() {
+        let docker = |policy, ended_badly| by_policy(Engine::Docker, policy, ended_badly);
+        assert!(docker(Policy::Always, false) && docker(Policy::UnlessStopped, false));
+        assert!(docker(Policy::OnFailure, true) && !docker(Policy::OnFailure, false));
+        assert!(!docker(Policy::No, true) && !by_policy(Engine::Podman, Policy::Always, true));
+    }
+}

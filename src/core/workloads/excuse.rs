@@ -1,0 +1,105 @@
+//! What somebody does not miss, though it ran before a reboot.
+
+use super::record::Record;
+
+impl Record {
+    /// The record without what is called `name`, by its own word: `web.service`, `container web (docker)`,
+    /// `check 10-disk.sh`, `alice: web.service`. It may fail from now on.
+    #[must_use]
+    pub fn excusing(mut self, name: &str) -> Self {
+        if let Some((user, own)) = name.split_once(": ")
+            && let Some(record) = self.users.remove(user)
+        {
+            self.users.insert(user.to_owned(), record.excusing(own));
+            return self;
+        }
+        self.units.retain(|unit| unit.name != name);
+        self.containers.retain(|container| container.to_string() != name);
+        for known in [&mut self.failing, &mut self.checks] {
+            if !known.iter().any(|known| known == name) {
+                known.push(name.to_owned());
+            }
+        }
+        self
+    }
+}
+
+/// The names in `missing` that somebody means who has typed `typed`: the name itself, a service without its
+/// ending, or a container's own name.
+///
+/// # Errors
+/// A sentence with all that is missing, when nothing is called so.
+pub fn meant<'a>(missing: &'a [String], typed: &str) -> Result<Vec<&'a str>, String> {
+    let is_meant = |name: &&String| {
+        let own = name.split_once(": ").map_or(name.as_str(), |(_, own)| own);
+        let container = own.strip_prefix("container ").and_then(|own| own.rsplit_once(" ("));
+        typed == name.as_str()
+            || typed == own
+            || own.strip_suffix(".service") == Some(typed)
+            || container.is_some_and(|(name, _)| name == typed)
+            || own.strip_prefix("check ") == Some(typed)
+    };
+    let meant: Vec<&str> = missing.iter().filter(is_meant).map(String::as_str).collect();
+    if !meant.is_empty() {
+        return Ok(meant);
+    }
+    Err(match missing {
+        [] => format!("\"{typed}\" is not missing here, nor is anything else that has a name"),
+        all => format!("\"{typed}\" is not missing here; missing or failing: {}", all.join(", ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::core::workloads::{
+        container::testing::running, record::Units, unit::testing::service,
+        workload_state::Observed,
+    };
+
+    fn record() -> Record {
+        let web = service("web.service");
+        let units: Units = [(web.name.clone(), web)].into();
+        Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &[running("db")])
+    }
+
+    #[test]
+    fn what_is_excused_is_missing_no_more() {
+        let alice = record();
+        let record = record().with_user("alice".to_owned(), alice);
+        let nothing = Observed::default();
+        assert_eq!(nothing.missing(&record), ["web.service", "container db (docker)"]);
+        let excused = record.excusing("web.service").excusing("container db (docker)");
+        assert_eq!(nothing.missing(&excused), [""; 0]);
+        assert_eq!(nothing.failing(&excused), [""; 0]);
+        assert_eq!(nothing.missing(&excused.users["alice"]).len(), 2, "hers are another matter");
+        let excused = excused.excusing("alice: web.service");
+        assert_eq!(nothing.missing(&excused.users["alice"]), ["container db (docker)"]);
+        assert_eq!(excused.clone().excusing("web.service"), excused, "once is enough");
+    }
+
+    #[test]
+    fn a_check_that_is_excused_may_fail() {
+        let checks = record().excusing("check 10-disk.sh").checks;
+        assert_eq!(checks, ["check 10-disk.sh"]);
+        assert_eq!(record().users, BTreeMap::new());
+    }
+
+    #[test]
+    fn people_say_web_for_each_kind_of_web() {
+        let missing =
+            ["web.service", "container web (docker)", "check 10-disk.sh", "alice: web.timer"]
+                .map(str::to_owned);
+        assert_eq!(meant(&missing, "web").unwrap(), ["web.service", "container web (docker)"]);
+        assert_eq!(meant(&missing, "web.timer").unwrap(), ["alice: web.timer"]);
+        assert_eq!(meant(&missing, "10-disk.sh").unwrap(), ["check 10-disk.sh"]);
+        assert_eq!(meant(&missing, "container web (docker)").unwrap().len(), 1);
+        let refused = meant(&missing, "we").unwrap_err();
+        assert!(refused.contains("missing or failing: web.service, container web"), "{refused}");
+        assert!(meant(&[], "web").unwrap_err().contains("nor is anything else"));
+    }
+}

@@ -1,0 +1,138 @@
+//! Units that fail after a disturbance and were none of what ran before it.
+
+use super::{
+    record::{Record, Unit},
+    restore_policy::Restore,
+    workload_state::{Observed, loops},
+};
+
+impl Observed {
+    /// Whether a file that makes a recorded unit has appeared since systemd read its files.
+    #[must_use]
+    pub fn lacks_a_reload(&self, record: &Record) -> bool {
+        record.units.iter().any(|own| {
+            let gone = self.units.get(&own.name).is_some_and(|now| now.load == "not-found");
+            gone && own.restore != Restore::No && self.files.contains(&own.file)
+        })
+    }
+
+    /// Of those that fail now and did not before, what the boot pulls in: it may have been too early.
+    pub fn failed_at_boot<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = String> + 'a {
+        let pulled = |unit: &&Unit| {
+            unit.active == "failed"
+                && unit.load == "loaded"
+                && !unit.wanted_by.is_empty()
+                && !unit.name.starts_with("systemd-")
+        };
+        self.new_failures(record).filter(pulled).map(|unit| unit.name.clone())
+    }
+
+    /// Units that fail now and did not before.
+    pub fn new_failures<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Unit> + 'a {
+        let known = |u: &Unit| {
+            record.failing.contains(&u.name)
+                || record.units.iter().any(|r| r.name == u.name)
+                || self.failed_before.contains(&u.name)
+                || self.ends.contains_key(&u.name)
+                || u.nofail
+                || is_timed_job(u)
+        };
+        self.units.values().filter(move |u| u.failing() && !known(u))
+    }
+}
+
+/// The sentence for a unit that fails.
+pub(crate) fn fails(unit: &Unit) -> String {
+    if unit.between_restarts() {
+        loops(unit)
+    } else {
+        format!("{} is failed ({})", unit.name, unit.result)
+    }
+}
+
+/// A job that a timer starts: it gets its next chance.
+fn is_timed_job(unit: &Unit) -> bool {
+    unit.service_type == "oneshot"
+        && unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::core::workloads::{
+        ends::End,
+        record::Units,
+        unit::testing::{service, words},
+    };
+
+    fn is(name: &str, active: &str, sub: &str, result: &str) -> Unit {
+        let [active, sub, result] = [active, sub, result].map(str::to_owned);
+        Unit { active, sub, result, ..service(name) }
+    }
+
+    fn failed(name: &str) -> Unit {
+        is(name, "failed", "failed", "exit-code")
+    }
+
+    fn named(units: &[Unit]) -> Units {
+        units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect()
+    }
+
+    #[test]
+    fn only_new_failures_count_and_each_once() {
+        let looping =
+            Unit { restarts: 2, ..is("loop.service", "activating", "auto-restart", "signal") };
+        let before = named(&[failed("old.service"), service("web.service")]);
+        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
+        let units = ["old.service", "new.service", "web.service"].map(failed);
+        let units = named(&[units.to_vec(), vec![looping]].concat());
+        let now = Observed { units, ..Observed::default() };
+        assert_eq!(
+            now.failing(&record),
+            [
+                "web.service is failed (exit-code)",
+                "loop.service waits to be restarted (signal, restarted 2 times by now)",
+                "new.service is failed (exit-code)",
+            ]
+        );
+        assert_eq!(now.failed_at_boot(&record).collect::<Vec<_>>(), ["new.service"]);
+    }
+
+    #[test]
+    fn no_update_is_blamed_for_what_fails_anyway_or_gets_another_chance() {
+        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &Units::new(), &[]);
+        let job = Unit { service_type: "oneshot".to_owned(), ..failed("job.service") };
+        let by = |by: &str| Unit { triggered_by: words(&[by]), ..job.clone() };
+        for (unit, counts) in [
+            (job.clone(), true),
+            (by("job.timer"), false),
+            (by("job.path"), true),
+            (Unit { service_type: "simple".to_owned(), ..by("job.timer") }, true),
+            (failed("legacy.service"), false),
+            (failed("stopped.service"), false),
+            (Unit { nofail: true, ..failed("mnt-backup.mount") }, false),
+        ] {
+            let now = Observed {
+                units: named(std::slice::from_ref(&unit)),
+                failed_before: words(&["legacy.service"]),
+                ends: [("stopped.service".to_owned(), End::Stopped)].into(),
+                ..Observed::default()
+            };
+            assert_eq!(now.failing(&record).len(), usize::from(counts), "{unit:?}");
+        }
+    }
+
+    #[test]
+    fn a_unit_whose_file_came_after_the_boot_asks_for_a_reload() {
+        let before = named(&[service("app.service")]);
+        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
+        let gone =
+            Unit { load: "not-found".to_owned(), ..is("app.service", "inactive", "dead", "") };
+        let now = Observed { units: named(&[gone]), ..Observed::default() };
+        assert!(!now.lacks_a_reload(&record));
+        let now = Observed { files: vec![record.units[0].file.clone()], ..now };
+        assert!(now.lacks_a_reload(&record));
+    }
+}

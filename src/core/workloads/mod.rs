@@ -1,0 +1,30 @@
+//! Units and containers: what ran before a reboot, whose it is, and whether it is back.
+
+pub mod address;
+pub mod awaited;
+pub mod check;
+pub mod cluster;
+pub mod container;
+pub mod ends;
+pub mod excuse;
+pub mod failures;
+pub mod health;
+pub mod meanwhile;
+pub mod nameless;
+pub mod order;
+pub mod orphan;
+pub mod outlook;
+pub mod owner;
+pub mod record;
+pub mod restless;
+pub mod restore_policy;
+pub mod risk;
+pub mod rootless;
+pub mod successor;
+pub mod tie;
+pub mod tries;
+pub mod unit;
+pub mod waves;
+pub mod work;
+pub mod workload_state;
+pub mod wrapped;

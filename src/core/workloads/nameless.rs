@@ -1,0 +1,165 @@
+//! Containers that nobody has named: whatever makes one at each boot makes another one, and the old one stays.
+//! Started again as well, there would be one more with each update.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    record::{Container, Record, RecordedContainer, Unit},
+    workload_state::Containers,
+    wrapped::{self, Named},
+};
+
+/// Whether its engine has made the name up: `brave_bohr`, or with a digit where that was taken.
+#[must_use]
+pub fn is_made_up(name: &str) -> bool {
+    let word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
+    let name = name.strip_suffix(|letter: char| letter.is_ascii_digit()).unwrap_or(name);
+    name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
+}
+
+/// Containers that a unit makes anew at each start without naming them (`docker run IMAGE`), with that unit:
+/// for each command the one that was started at the same time.
+#[must_use]
+pub fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
+    let mut found = BTreeMap::new();
+    for unit in units {
+        for (engine, command) in unit.starts.iter().filter_map(|c| wrapped::makes_nameless(c)) {
+            let its = running.iter().filter(|container| {
+                container.engine == engine
+                    && container.unit.is_none()
+                    && is_made_up(&container.name)
+                    && wrapped::uses(command, &container.image)
+                    && !found.contains_key(&(engine, container.name.clone()))
+            });
+            let apart = |container: &&&Container| {
+                container.started.zip(unit.since).map(|(a, b)| a.duration_since(b).abs())
+            };
+            if let Some(container) = its.min_by_key(apart) {
+                found.insert((engine, container.name.clone()), unit.name.clone());
+            }
+        }
+    }
+    found
+}
+
+/// Those of the record that do not run, and in whose place others run that were made since: by the same
+/// image and command, and not named either. With the name of each successor.
+#[must_use]
+pub fn followed(
+    record: &Record,
+    seen: &Containers,
+    running: &[Container],
+) -> BTreeMap<Named, String> {
+    let known: BTreeSet<&str> = record.containers.iter().map(|own| own.id.as_str()).collect();
+    let mut others: Vec<&Container> = running
+        .iter()
+        .filter(|other| !known.contains(other.id.as_str()) && is_made_up(&other.name))
+        .filter(|other| other.created.is_some_and(|created| created > record.taken))
+        .collect();
+    let mut found = BTreeMap::new();
+    for own in record.containers.iter().filter(|own| is_down(own, seen)) {
+        let same = |other: &&Container| {
+            (other.engine, &other.image, &other.command) == (own.engine, &own.image, &own.command)
+        };
+        if let Some(at) = others.iter().position(same) {
+            found.insert((own.engine, own.name.clone()), others.swap_remove(at).name.clone());
+        }
+    }
+    found
+}
+
+/// Nobody has named it, and it does not run.
+#[must_use]
+pub fn is_down(own: &RecordedContainer, seen: &Containers) -> bool {
+    let now = seen.get(&(own.engine, own.name.clone()));
+    is_made_up(&own.name) && !now.is_some_and(|now| now.running || now.restarting)
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::core::workloads::{
+        container::testing::running,
+        record::Units,
+        unit::testing::{service, words},
+        workload_state::{Observed, WorkloadState},
+    };
+
+    fn at(second: i64) -> Option<Timestamp> {
+        Timestamp::from_second(second).ok()
+    }
+
+    /// A queue worker, made and started then.
+    fn worker(name: &str, second: i64) -> Container {
+        Container {
+            id: format!("{name}-id"),
+            image: "myqueue".to_owned(),
+            command: words(&["work"]),
+            created: at(second),
+            started: at(second),
+            ..running(name)
+        }
+    }
+
+    fn record(units: &[Unit], containers: &[Container]) -> Record {
+        let units: Units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
+        Record::of(String::new(), at(100).unwrap(), &units, containers)
+    }
+
+    /// What is started again after a boot that left `old` behind and made `new`.
+    fn started(record: &Record, old: &[Container], new: &[Container]) -> Vec<String> {
+        let old = old.iter().map(|container| {
+            let stopped =
+                Container { running: false, status: "exited".to_owned(), ..container.clone() };
+            ((container.engine, container.name.clone()), stopped)
+        });
+        let containers: Containers = old.collect();
+        let followed = followed(record, &containers, new);
+        let now = Observed { containers, followed, ..Observed::default() };
+        let down = record.containers.iter().filter(|own| match now.container(own) {
+            WorkloadState::Down(_) => true,
+            WorkloadState::Gone(_) => false,
+            other => panic!("{own}: {other:?}"),
+        });
+        down.map(|own| own.name.clone()).collect()
+    }
+
+    #[test]
+    fn names_that_an_engine_makes_up_are_told_from_those_of_people() {
+        for (name, expected) in [
+            ("brave_bohr", true),
+            ("brave_bohr3", true),
+            ("queue", false),
+            ("shop-db-1", false),
+            ("shop_db_1", false),
+            ("_x", false),
+        ] {
+            assert_eq!(is_made_up(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_container_without_a_name_is_not_started_beside_its_successor() {
+        let old = [worker("brave_bohr", 1), worker("calm_curie", 2)];
+        let record = record(&[], &old);
+        let other = Container { command: words(&["serve"]), ..worker("deft_dirac", 200) };
+        let before = worker("eager_euler", 50);
+        let named = worker("worker", 200);
+        assert_eq!(started(&record, &old, &[other, before, named]), ["brave_bohr", "calm_curie"]);
+        assert_eq!(started(&record, &old, &[worker("fond_fermi", 200)]), ["calm_curie"]);
+        let both = [worker("fond_fermi", 200), worker("glad_gauss", 201)];
+        assert_eq!(started(&record, &old, &both), [""; 0]);
+    }
+
+    #[test]
+    fn a_container_that_a_unit_makes_without_a_name_is_that_units_affair() {
+        let start = words(&["/usr/bin/docker", "run", "myqueue"]);
+        let unit = Unit { starts: vec![start], since: at(30), ..service("queue.service") };
+        let old = [worker("brave_bohr", 1), worker("calm_curie", 31)];
+        let record = record(&[unit], &old);
+        assert_eq!(record.containers[1].unit.as_deref(), Some("queue.service"));
+        assert_eq!(started(&record, &old, &[]), ["brave_bohr"]);
+    }
+}

@@ -1,0 +1,83 @@
+//! What is at work before a node is disturbed. A backup or a deployment has often stopped something for the
+//! moment: cut off by a reboot it never starts that again, and the record would say that it did not run.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::unit::{Unit, Units};
+
+/// So long after its start a job, or Compose, is waited for: some never end.
+const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
+
+/// A command that runs now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Process {
+    /// Word by word.
+    pub command: Vec<String>,
+    /// Since when.
+    pub started: Timestamp,
+}
+
+/// Sentences for what is to be waited for: services that are still starting, and, for a limited time, jobs
+/// (`oneshot` services) and deployments by Compose.
+#[must_use]
+pub fn at_work(units: &Units, deployments: &[Process], now: Timestamp) -> Vec<String> {
+    let job = |what: &str, since: Timestamp| {
+        let until = since.saturating_add(PATIENCE).unwrap_or(since);
+        (now < until).then(|| {
+            format!("{what} is at work since {since:.0}, and waited for until {until:.0} at most")
+        })
+    };
+    let unit = |unit: &Unit| match unit.since {
+        Some(since) if unit.is_job() => job(&unit.name, since),
+        _ => Some(unit.state()),
+    };
+    let units = units.values().filter(|unit| unit.is_workload() && unit.still_starting(Some(now)));
+    // Compose has a process for itself, and often another one for Docker's command line.
+    let first = deployments.iter().min_by_key(|process| process.started);
+    let compose = first.and_then(|first| job(&first.command.join(" "), first.started));
+    units.filter_map(unit).chain(compose).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::workloads::unit::testing::{service, words};
+
+    #[test]
+    fn a_job_is_waited_for_for_a_limited_time_and_what_is_starting_for_as_long_as_systemd_does() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let starting = |name: &str, kind: &str| Unit {
+            active: "activating".to_owned(),
+            sub: "start".to_owned(),
+            service_type: kind.to_owned(),
+            since: Some(at(0)),
+            ..service(name)
+        };
+        let units: Units = [
+            starting("backup.service", "oneshot"),
+            starting("db.service", "notify"),
+            starting("lockkeeper-check.service", "oneshot"),
+            service("web.service"),
+        ]
+        .map(|unit| (unit.name.clone(), unit))
+        .into();
+        let compose = |second| Process {
+            command: words(&["docker", "compose", "up", "-d"]),
+            started: at(second),
+        };
+        let of = |now| at_work(&units, &[compose(3601), compose(3600)], at(now));
+        let db = "db.service is activating (start)";
+        let until = |what: &str, since: &str, until: &str| {
+            format!(
+                "{what} is at work since 1970-01-01T{since}Z, and waited for until 1970-01-01T{until}Z at most"
+            )
+        };
+        let compose = until("docker compose up -d", "01:00:00", "03:00:00");
+        assert_eq!(
+            of(7199),
+            [until("backup.service", "00:00:00", "02:00:00"), db.to_owned(), compose.clone()]
+        );
+        assert_eq!(of(7200), [db.to_owned(), compose]);
+        assert_eq!(of(3 * 3600), [db]);
+    }
+}

@@ -1,0 +1,245 @@
+//! Units that run a container by its engine's command line: which, as their commands say it.
+
+use super::container::Engine;
+use crate::core::container_images::pull::is_same;
+
+/// A container by its engine and name.
+pub type Named = (Engine, String);
+
+/// The container that `docker run --name NAME …` or `docker start NAME` is about.
+#[must_use]
+pub fn runs(command: &[String]) -> Option<Named> {
+    let (engine, verb, rest) = split(command)?;
+    let name = match verb {
+        "run" | "create" => named(rest)?,
+        "start" => rest.iter().rfind(|word| !word.starts_with('-'))?.clone(),
+        _ => return None,
+    };
+    Some((engine, name))
+}
+
+/// What a unit's command line says about making its container anew.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Made {
+    /// The container.
+    pub named: Named,
+    /// It takes the place of one that is left (`--replace`), or leaves none behind (`--rm`).
+    pub clears: bool,
+    /// The engine asks the registry at each start (`--pull=always`).
+    pub pulls: bool,
+}
+
+/// The container that `docker run --name NAME …` makes anew at each start. `docker start NAME` does not.
+#[must_use]
+pub fn makes(command: &[String]) -> Option<Made> {
+    let (engine, verb, rest) = split(command)?;
+    let named = (engine, named(rest).filter(|_| verb == "run")?);
+    let has = |option: &str| rest.iter().any(|word| word == option);
+    let policy = rest.iter().enumerate().find_map(|(at, word)| match word.strip_prefix("--pull") {
+        Some("") => rest.get(at + 1).map(String::as_str),
+        Some(value) => value.strip_prefix('='),
+        None => None,
+    });
+    let pulls = policy.is_some_and(|policy| !matches!(policy, "missing" | "never"));
+    Some(Made { named, clears: has("--replace") || has("--rm"), pulls })
+}
+
+/// The engine, and the words after its verb, where the command makes a container at each start and does not
+/// name it.
+#[must_use]
+pub fn makes_nameless(command: &[String]) -> Option<(Engine, &[String])> {
+    let (engine, verb, rest) = split(command)?;
+    (verb == "run" && named(rest).is_none()).then_some((engine, command))
+}
+
+/// Whether the command removes that container.
+#[must_use]
+pub fn removes(command: &[String], container: &Named) -> bool {
+    split(command).is_some_and(|(engine, verb, rest)| {
+        engine == container.0 && verb == "rm" && rest.contains(&container.1)
+    })
+}
+
+/// Whether the command has an engine do something with the image `reference`; also where a shell is told to.
+#[must_use]
+pub fn uses(command: &[String], reference: &str) -> bool {
+    let all = words(command);
+    all.iter().any(|word| matches!(base(word), "docker" | "podman"))
+        && all.iter().any(|word| is_same(word, reference))
+}
+
+/// Whether the command has Compose run a project for as long as it runs itself: not with `--detach`.
+#[must_use]
+pub fn composes(command: &[String]) -> bool {
+    let all = words(command);
+    let Some(at) = all.iter().position(is_compose) else { return false };
+    let rest = &all[at + 1..];
+    rest.contains(&"up") && !rest.iter().any(|word| matches!(*word, "-d" | "--detach"))
+}
+
+/// Whether the command has Compose change what runs, and ends when that is done.
+#[must_use]
+pub fn deploys(command: &[String]) -> bool {
+    const CHANGES: [&str; 7] = ["up", "down", "create", "start", "stop", "restart", "rm"];
+    const OTHERS: [&str; 12] = [
+        "attach", "build", "config", "events", "exec", "logs", "ps", "pull", "run", "top", "wait",
+        "watch",
+    ];
+    let program = command.first().map_or("", |program| base(program));
+    let known = ["docker", "podman", "docker-compose", "docker-compose-v1", "podman-compose"];
+    if !known.contains(&program) && !program.starts_with("python") {
+        return false;
+    }
+    let all = words(command);
+    let Some(at) = all.iter().position(is_compose) else { return false };
+    let verb = all[at + 1..].iter().find(|word| CHANGES.contains(word) || OTHERS.contains(word));
+    verb.is_some_and(|verb| CHANGES.contains(verb)) && !composes(command)
+}
+
+fn is_compose(word: &&str) -> bool {
+    matches!(base(word), "compose" | "docker-compose" | "docker-compose-v1" | "podman-compose")
+}
+
+/// The words of a command, those for a shell among them.
+fn words(command: &[String]) -> Vec<&str> {
+    let split = |letter: char| letter.is_whitespace() || "'\"();&|".contains(letter);
+    command.iter().flat_map(|word| word.split(split)).filter(|word| !word.is_empty()).collect()
+}
+
+/// The program's name, without its folder.
+fn base(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word)
+}
+
+/// The engine, its verb (`container run` is `run`), and the words after it.
+fn split(command: &[String]) -> Option<(Engine, &str, &[String])> {
+    let (program, rest) = command.split_first()?;
+    let engine = match base(program) {
+        "docker" => Engine::Docker,
+        "podman" => Engine::Podman,
+        _ => return None,
+    };
+    let rest = if rest.first()? == "container" { &rest[1..] } else { rest };
+    let (verb, rest) = rest.split_first()?;
+    Some((engine, verb, rest))
+}
+
+/// The value of `--name`. It comes before the image, but which word that is cannot be told: an option
+/// of the program inside is taken for ours only when ours is missing, and then no such container is there.
+fn named(words: &[String]) -> Option<String> {
+    words.iter().zip(words.iter().skip(1).map(Some).chain([None])).find_map(|(word, next)| {
+        if word == "--name" {
+            next.cloned()
+        } else {
+            word.strip_prefix("--name=").map(str::to_owned)
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(text: &str) -> Vec<String> {
+        text.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn an_image_is_seen_in_commands_of_engines_only() {
+        for (command, expected) in [
+            ("/usr/bin/docker run --rm shop/web:1 serve", true),
+            ("/bin/sh -c \"podman pull shop/web:1; podman run shop/web:1\"", true),
+            ("/usr/bin/docker run --rm shop/web:10", false),
+            ("/usr/bin/podman run docker.io/shop/web:1", true),
+            ("/usr/bin/notify shop/web:1", false),
+        ] {
+            assert_eq!(uses(&words(command), "shop/web:1"), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn compose_in_the_foreground_is_told_from_one_that_leaves() {
+        for (command, expected) in [
+            ("/usr/bin/docker compose -f /srv/shop/compose.yml up", true),
+            ("/usr/bin/docker-compose up --remove-orphans", true),
+            ("/bin/sh -c 'cd /srv/shop && docker compose up'", true),
+            ("/usr/bin/docker compose up -d", false),
+            ("/usr/bin/docker compose up --detach --wait", false),
+            ("/usr/bin/docker compose down", false),
+            ("/usr/bin/docker run compose-docs up", false),
+        ] {
+            assert_eq!(composes(&words(command)), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn a_deployment_is_told_from_what_only_looks_or_stays() {
+        for (command, expected) in [
+            ("docker compose up -d", true),
+            ("/usr/libexec/docker/cli-plugins/docker-compose compose up -d", true),
+            ("docker compose -f /srv/shop/compose.yml --profile all up --detach --wait", true),
+            ("/usr/bin/python3 /usr/bin/podman-compose down", true),
+            ("docker compose restart web", true),
+            ("docker compose up", false),
+            ("docker compose logs -f up", false),
+            ("docker compose exec web start", false),
+            ("vim compose.yml up -d", false),
+            ("docker run compose-docs up", false),
+        ] {
+            assert_eq!(deploys(&words(command)), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn the_container_of_a_command_is_found_by_its_name() {
+        let docker = |name: &str| Some((Engine::Docker, name.to_owned()));
+        for (command, expected) in [
+            ("/usr/bin/docker run --rm --name web -p 80:80 nginx", docker("web")),
+            ("docker run --name=web nginx", docker("web")),
+            ("/usr/bin/docker container run --name web nginx", docker("web")),
+            ("/usr/bin/docker start -a web", docker("web")),
+            ("/usr/bin/podman run --name web x", Some((Engine::Podman, "web".to_owned()))),
+            ("/usr/bin/docker run nginx", None),
+            ("/usr/bin/docker run --name", None),
+            ("/usr/bin/docker pull nginx", None),
+            ("/bin/sh -c docker run --name web nginx", None),
+            ("/usr/bin/docker", None),
+        ] {
+            assert_eq!(runs(&words(command)), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn only_a_command_that_runs_a_container_makes_it_anew() {
+        let made =
+            |command| makes(&words(command)).map(|made| (made.named.1, made.clears, made.pulls));
+        let web = |clears, pulls| Some(("web".to_owned(), clears, pulls));
+        for (command, expected) in [
+            ("/usr/bin/docker run --rm --name web x", web(true, false)),
+            ("/usr/bin/podman run --name=web --replace -d x", web(true, false)),
+            ("/usr/bin/docker run --name web x", web(false, false)),
+            ("/usr/bin/docker run --rm --pull=always --name web x", web(true, true)),
+            ("/usr/bin/podman run --rm --pull newer --name web x", web(true, true)),
+            ("/usr/bin/docker run --rm --pull missing --name web x", web(true, false)),
+            ("/usr/bin/docker start -a web", None),
+            ("/usr/bin/docker create --name web x", None),
+            ("/usr/bin/docker run --rm x", None),
+        ] {
+            assert_eq!(made(command), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn only_a_command_that_names_the_container_removes_it() {
+        let web = (Engine::Docker, "web".to_owned());
+        for (command, expected) in [
+            ("/usr/bin/docker rm -f web", true),
+            ("/usr/bin/docker container rm web", true),
+            ("/usr/bin/docker rm web-2", false),
+            ("/usr/bin/docker stop web", false),
+            ("/usr/bin/podman rm web", false),
+        ] {
+            assert_eq!(removes(&words(command), &web), expected, "{command}");
+        }
+    }
+}

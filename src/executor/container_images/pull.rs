@@ -1,0 +1,213 @@
+//! `PullImages`: what a registry has by the names of running containers, brought here beforehand.
+//!
+//! Nothing changes by it but the disk (and what [`recreate`] knows of it): a name stands for the image it stood for before, so that neither a
+//! restart nor a reboot runs another one unasked.
+
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::recreate::{self, Around};
+use crate::{
+    adapters::{
+        containers::{self, Client, ContainerError},
+        state_file,
+    },
+    core::{
+        channel::pins::Images,
+        container_images::{
+            pull::{Behind, Fate, Image, Named, Owner, Pull, Report, Tag},
+            recreate::Pulled,
+        },
+        workloads::{
+            container::Engine,
+            record::{Record, any_matches},
+        },
+    },
+    executor::{Context, Rules, WorkloadError, workloads::record::observe},
+    observe::logging::chain,
+};
+
+/// Format of [`Moving`].
+const SCHEMA: u32 = 1;
+/// The repository that what was pulled is kept in: without a name, the next prune would take it.
+const KEPT: &str = "localhost/lockkeeper/pulled";
+
+/// A name that a pull moves, written down before it does.
+#[derive(Debug, Serialize, Deserialize)]
+struct Moving {
+    /// [`SCHEMA`].
+    schema: u32,
+    /// Whose.
+    engine: Engine,
+    /// The name.
+    reference: String,
+    /// What it stood for.
+    id: String,
+}
+
+/// Pulls every name of a running container that is a tag and that one of the patterns fits. What cannot be
+/// pulled is part of the answer.
+pub async fn pull(context: &Context, rules: &Rules) -> Result<Report, WorkloadError> {
+    let (wanted, allowed) = (&rules.containers, allowed(context, rules)?);
+    let mut report = Report::default();
+    let clients = containers::at_work(&context.systemd).await?;
+    put_back_cut_off(context, &clients).await?;
+    let record = observe(context).await?;
+    let watched = record.clone().without(&context.ignore);
+    let names = wanted.pulled();
+    for client in &clients {
+        let all = client.named().await?;
+        let around = Around::new(context, client, &watched, &all);
+        for named in &all {
+            let reference = named.reference.clone();
+            let Some(tag) = Tag::of(&reference).filter(|_| any_matches(&names, &reference)) else {
+                continue;
+            };
+            let digest = match &allowed {
+                Images::ByTag => None,
+                Images::Only(pins) => match pins.get(&reference) {
+                    Some(digest) => Some(digest.as_str()),
+                    None => continue,
+                },
+            };
+            let update = any_matches(&wanted.update, &reference);
+            let which = Which { named, tag: &tag, digest };
+            let around = Some(&around).filter(|_| update);
+            let pull = match one(context, client, &record, &which, around).await {
+                Ok(pull) => pull,
+                Err(error) => Pull::Not { why: chain(&error) },
+            };
+            report.images.push(Image { engine: client.engine(), reference, pull });
+        }
+    }
+    Ok(report)
+}
+
+/// What names of images may come to stand for here: what the release that is followed says of them.
+pub(crate) fn allowed(context: &Context, rules: &Rules) -> Result<Images, WorkloadError> {
+    let follows = rules.channel.is_some();
+    Ok(if follows { context.channel.recall()?.images() } else { Images::ByTag })
+}
+
+/// A name, and the digest that a release wants it to stand for.
+struct Which<'a> {
+    named: &'a Named,
+    tag: &'a Tag<'a>,
+    digest: Option<&'a str>,
+}
+
+/// `around`: where its containers are to be made anew, if they are.
+async fn one(
+    context: &Context,
+    client: &Client,
+    record: &Record,
+    which: &Which<'_>,
+    around: Option<&Around<'_>>,
+) -> Result<Pull, WorkloadError> {
+    let Which { named, tag, digest } = which;
+    let not = |why: &str| Ok(Pull::Not { why: why.to_owned() });
+    let Some(here) = client.image(&named.reference).await? else {
+        return not("no image here has that name any more");
+    };
+    if !tag.is_source(&here.digests) {
+        return not("the image here did not come from a registry");
+    }
+    let (engine, stood_for) = (client.engine(), here.id);
+    let reference = named.reference.clone();
+    let newest = match digest {
+        Some(digest) => by_digest(client, tag, digest).await?,
+        None => by_tag(context, client, which, &stood_for).await?,
+    };
+    let (is_new, digest) = (newest != stood_for, digest.map(str::to_owned));
+    let id = newest.clone();
+    recreate::note_pulled(context, Pulled { engine, reference, id, stood_for, digest })?;
+    let mut containers = Vec::new();
+    let fates = match around {
+        Some(around) => recreate::fates(around, named, &newest).await?,
+        None => named.behind(&newest).into_iter().map(|name| (name, Fate::Unasked)).collect(),
+    };
+    for (name, fate) in fates {
+        let mut recorded = record.containers.iter();
+        let recorded = recorded.find(|own| own.engine == engine && own.name == name);
+        containers.push(Behind { owner: Owner::of(recorded), name, fate });
+    }
+    if containers.is_empty() {
+        return Ok(Pull::Same);
+    }
+    if is_new {
+        info!("{} ({engine}) is to be {newest}: pulled", named.reference);
+    }
+    Ok(Pull::Newer { id: newest, containers })
+}
+
+/// Pulls what the registry has by the name now, which is not to stand for that here.
+async fn by_tag(
+    context: &Context,
+    client: &Client,
+    which: &Which<'_>,
+    id: &str,
+) -> Result<String, WorkloadError> {
+    let (reference, id) = (which.named.reference.clone(), id.to_owned());
+    let moving = Moving { schema: SCHEMA, engine: client.engine(), reference, id };
+    state_file::write(&context.images, &moving)?;
+    let pulled = client.pull(which.tag).await;
+    // Also after a pull that has failed: nobody knows how far it went.
+    let newest = put_back(client, which.tag, &moving.id).await?;
+    state_file::remove(&context.images)?;
+    pulled?;
+    Ok(newest)
+}
+
+/// Pulls what a release has named; no name moves by it.
+async fn by_digest(client: &Client, tag: &Tag<'_>, digest: &str) -> Result<String, WorkloadError> {
+    let exact = format!("{}@{digest}", tag.repository);
+    let mut found = client.image(&exact).await?;
+    if found.is_none() {
+        client.pull(&Tag { repository: tag.repository, tag: digest }).await?;
+        found = client.image(&exact).await?;
+    }
+    let id = found.ok_or_else(|| WorkloadError::NoImage { name: exact })?.id;
+    let kept = tag.kept_as();
+    client.tag(&id, &Tag { repository: KEPT, tag: &kept }).await?;
+    Ok(id)
+}
+
+/// Has a name stand for `id` again, and keeps what it stood for in between, which is the answer.
+async fn put_back(client: &Client, tag: &Tag<'_>, id: &str) -> Result<String, ContainerError> {
+    let name = format!("{}:{}", tag.repository, tag.tag);
+    let newest = client.image(&name).await?.map_or_else(|| id.to_owned(), |here| here.id);
+    if newest != id {
+        let kept = tag.kept_as();
+        client.tag(&newest, &Tag { repository: KEPT, tag: &kept }).await?;
+        client.tag(id, tag).await?;
+    }
+    Ok(newest)
+}
+
+/// Puts back what a pull that was cut off has moved, before anybody else moves a name.
+///
+/// # Errors
+/// When that cannot be done: then no name may be moved.
+pub(crate) async fn settle(context: &Context) -> Result<(), WorkloadError> {
+    if state_file::read::<Moving>(&context.images, SCHEMA)?.is_none() {
+        return Ok(());
+    }
+    put_back_cut_off(context, &containers::at_work(&context.systemd).await?).await
+}
+
+/// What a pull had moved when it was cut off.
+async fn put_back_cut_off(context: &Context, clients: &[Client]) -> Result<(), WorkloadError> {
+    let Some(moving) = state_file::read::<Moving>(&context.images, SCHEMA)? else {
+        return Ok(());
+    };
+    let client = clients.iter().find(|client| client.engine() == moving.engine);
+    let (Some(client), Some(tag)) = (client, Tag::of(&moving.reference)) else {
+        return Ok(());
+    };
+    if client.image(&moving.id).await?.is_some() {
+        put_back(client, &tag, &moving.id).await?;
+    } else {
+        warn!("{} cannot be put back to {}, which is gone", moving.reference, moving.id);
+    }
+    Ok(state_file::remove(&context.images)?)
+}

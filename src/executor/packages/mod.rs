@@ -1,0 +1,13 @@
+//! Checking for, staging, installing and rolling back packages.
+
+pub mod apply;
+pub mod at_boot;
+pub mod check;
+pub mod denied;
+pub mod describe;
+pub mod old_kernels;
+pub mod repair;
+pub mod run;
+pub mod stage;
+pub mod undo;
+pub mod unfinished;

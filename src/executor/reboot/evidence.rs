@@ -1,0 +1,46 @@
+//! `RebootEvidence`: does what is installed wait for a reboot, or another root?
+
+use crate::{
+    adapters::{
+        forgets,
+        layout::Layout,
+        packages::{self, snapshot},
+    },
+    core::workloads::health::Evidence,
+    executor::images::image_plan,
+    observe::logging::chain,
+};
+
+pub use crate::core::workloads::health::combine;
+
+/// Asks the system's package manager, and compares the root that is mounted, and the system that runs,
+/// with those that the next boot starts.
+pub async fn reboot_evidence(layout: &Layout) -> Evidence {
+    if let Some(why) = forgets::sentence(layout) {
+        // After a boot it would ask for the same again, and not know that it has.
+        return Evidence::Unknown { why };
+    }
+    let packages = match packages::of(layout) {
+        Ok(manager) => manager.reboot_evidence().await,
+        Err(error) => Evidence::Unknown { why: chain(&error) },
+    };
+    combine([packages, root(layout).await, image_plan::evidence(layout)])
+}
+
+/// Does the next boot leave what is installed, for the root or the system from before? How whole these
+/// packages are says nothing of it then.
+pub async fn leaves_packages(layout: &Layout) -> bool {
+    let leaves = |evidence| matches!(evidence, Evidence::Yes { .. });
+    leaves(image_plan::evidence(layout)) || leaves(root(layout).await)
+}
+
+/// A way back by snapshot is gone with the next boot.
+async fn root(layout: &Layout) -> Evidence {
+    match snapshot::left_behind(layout).await {
+        Ok(None) => Evidence::No,
+        Ok(Some(plan)) => Evidence::Yes {
+            reasons: vec![format!("the root from before plan {plan} waits for the next boot")],
+        },
+        Err(error) => Evidence::Unknown { why: chain(&error) },
+    }
+}

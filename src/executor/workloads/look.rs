@@ -1,0 +1,99 @@
+//! One look at the node: everything the record names, and everything that fails.
+
+use std::{collections::BTreeMap, path::Path};
+
+use super::ends;
+use crate::{
+    adapters::{
+        clock,
+        containers::{self, Client},
+    },
+    core::workloads::{
+        nameless,
+        record::{Engine, Record, RecordedContainer, Units, any_matches},
+        successor::succeeded,
+        workload_state::Observed,
+    },
+    executor::{Context, WorkloadError},
+    observe::logging::chain,
+};
+
+/// The node as it is now, and a client of each engine that answers.
+pub(crate) struct Seen {
+    pub observed: Observed,
+    pub clients: BTreeMap<Engine, Client>,
+}
+
+/// Looks at what `record` names. An engine that does not answer is part of the picture, not an error.
+pub(crate) async fn look(context: &Context, record: &Record) -> Result<Seen, WorkloadError> {
+    let mut observed = Observed {
+        units: units(context, record).await?,
+        files: files(record),
+        at: Some(clock::wall()),
+        said: context.said(),
+        ..Observed::default()
+    };
+    let mut clients = BTreeMap::new();
+    for (engine, client) in containers::connect_all(&record.engines(), &context.systemd).await {
+        match client {
+            Ok(client) => drop(clients.insert(engine, client)),
+            Err(why) => drop(observed.silent.insert(engine, why)),
+        }
+    }
+    let mut running = Vec::new();
+    for (engine, client) in &clients {
+        let recorded = record.containers.iter().filter(|c| c.engine == *engine);
+        let names: Vec<&str> = recorded.map(|c| c.name.as_str()).collect();
+        match client.inspect_all(&names).await {
+            Ok(found) => {
+                let seen = found.into_iter().map(|now| ((*engine, now.name.clone()), now));
+                observed.containers.extend(seen);
+                let down = |own: &RecordedContainer| {
+                    let now = observed.containers.get(&(own.engine, own.name.clone()));
+                    own.unit.is_none() && !now.is_some_and(|now| now.running || now.restarting)
+                };
+                if record.containers.iter().any(|own| own.engine == *engine && down(own)) {
+                    match client.running().await {
+                        Ok(all) => running.extend(all),
+                        Err(error) => drop(observed.silent.insert(*engine, chain(&error))),
+                    }
+                }
+            }
+            Err(error) => drop(observed.silent.insert(*engine, chain(&error))),
+        }
+    }
+    observed.followed = nameless::followed(record, &observed.containers, &running);
+    observed.followed.extend(succeeded(record, &observed.containers, &running));
+    Ok(Seen { observed, clients })
+}
+
+/// The same, with why some of what does not run is right not to.
+pub(crate) async fn look_closely(
+    context: &Context,
+    record: &Record,
+) -> Result<Seen, WorkloadError> {
+    let mut seen = look(context, record).await?;
+    ends::explain(context, record, &mut seen).await?;
+    Ok(seen)
+}
+
+/// The recorded units, what could start those on demand, what is on its way up, and the failing ones.
+async fn units(context: &Context, record: &Record) -> Result<Units, WorkloadError> {
+    let names: Vec<String> = record.units.iter().map(|u| u.name.clone()).collect();
+    let mut units = context.systemd.units(&names).await?;
+    let triggers: Vec<String> =
+        units.values().flat_map(|unit| unit.triggered_by.iter().cloned()).collect();
+    let triggers: Vec<String> = triggers.into_iter().filter(|t| !units.contains_key(t)).collect();
+    units.extend(context.systemd.units(&triggers).await?);
+    for mut others in [context.systemd.under_way().await?, context.systemd.failing().await?] {
+        others.retain(|name, _| !any_matches(&context.ignore, name));
+        units.extend(others);
+    }
+    Ok(units)
+}
+
+/// The files of recorded units that are still there; a mount's file may be that of all of them.
+fn files(record: &Record) -> Vec<String> {
+    let own = record.units.iter().filter(|unit| unit.name.rsplit('.').next() != Some("mount"));
+    own.map(|unit| unit.file.clone()).filter(|file| Path::new(file).exists()).collect()
+}

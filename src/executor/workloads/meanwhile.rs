@@ -1,0 +1,61 @@
+//! What has become of what was recorded and does not run any more, before the reboot.
+
+use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _};
+
+use jiff::Timestamp;
+
+use crate::{
+    adapters::{containers, layout::Layout},
+    core::workloads::{
+        meanwhile::Meanwhile,
+        record::{Engine, Record},
+    },
+    executor::{Context, WorkloadError},
+};
+
+/// What every package manager writes when it has changed something: dpkg, and rpm in its two places.
+const PACKAGES: [&str; 3] =
+    ["var/lib/dpkg/status", "var/lib/rpm/rpmdb.sqlite", "usr/lib/sysimage/rpm/rpmdb.sqlite"];
+
+/// Looks at what `record` has and `now` has not, and at what that needs.
+pub(crate) async fn look(
+    context: &Context,
+    record: &Record,
+    now: &Record,
+) -> Result<Meanwhile, WorkloadError> {
+    let mut seen = Meanwhile { installed: last_installed(&context.layout), ..Meanwhile::default() };
+    let runs = |name: &str| now.units.iter().any(|unit| unit.name == name);
+    let ended = record.units.iter().map(|unit| &unit.name).filter(|name| !runs(name));
+    let mut due: Vec<String> = ended.cloned().collect();
+    while !due.is_empty() {
+        let units = context.systemd.units(&due).await?;
+        let needed = units.values().flat_map(|unit| unit.needs.clone());
+        due =
+            needed.filter(|name| name.ends_with(".service") || name.ends_with(".socket")).collect();
+        seen.units.extend(units);
+        due.retain(|name| !seen.units.contains_key(name));
+    }
+    let docker = context.systemd.unit("docker.service").await?;
+    seen.engines = BTreeMap::from_iter(docker.since.map(|since| (Engine::Docker, since)));
+    for engine in record.engines() {
+        let runs = |name: &str| now.containers.iter().any(|c| c.engine == engine && c.name == name);
+        let own = record.containers.iter().filter(|c| c.engine == engine && !runs(&c.name));
+        let names: Vec<&str> = own.map(|own| own.name.as_str()).collect();
+        if names.is_empty() {
+            continue;
+        }
+        let Some(client) = containers::connect(engine, &context.systemd).await? else { continue };
+        let found = client.inspect_all(&names).await?;
+        seen.asked.insert(engine);
+        seen.containers.extend(found.into_iter().map(|c| ((engine, c.name.clone()), c)));
+    }
+    Ok(seen)
+}
+
+/// When a package was changed last.
+fn last_installed(layout: &Layout) -> Option<Timestamp> {
+    let changed = PACKAGES.iter().filter_map(|path| fs::metadata(layout.at(path)).ok());
+    let last = changed.map(|meta| meta.mtime()).max()?;
+    // Whole seconds: what was stopped in the last one was stopped before its end.
+    Timestamp::from_second(last + 1).ok()
+}

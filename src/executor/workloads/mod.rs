@@ -1,0 +1,19 @@
+//! Recording, restoring and verifying units and containers.
+
+pub mod as_user;
+pub(super) mod boot_complete;
+pub(super) mod bring_up;
+pub mod checks;
+pub(super) mod ends;
+pub(super) mod foreign_checks;
+pub(super) mod leftover;
+pub(super) mod look;
+pub(super) mod meanwhile;
+pub(super) mod neighbours;
+pub mod outlook;
+pub mod record;
+pub mod restore;
+pub(super) mod resurrected;
+pub(super) mod tie;
+pub(super) mod users;
+pub mod verify;

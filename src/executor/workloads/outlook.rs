@@ -1,0 +1,69 @@
+//! `Workloads`: what becomes of everything that runs, if the node reboots now.
+
+use std::{path::Path, time::Duration};
+
+use super::{checks, users};
+use crate::{
+    adapters::{
+        clock,
+        containers::{self, Found},
+        systemd::{Systemd, boot},
+    },
+    core::workloads::{
+        outlook::{Boot, Outlook},
+        record::{Container, Record, any_matches},
+        risk,
+    },
+    executor::{Context, WorkloadError},
+    observe::logging::chain,
+};
+
+/// A call to root's own service manager takes this long at most.
+const ANSWER: Duration = Duration::from_secs(10);
+
+/// Looks as for a record, and writes nothing. What would keep a record from being taken is part of the
+/// answer.
+pub async fn outlook(context: &Context) -> Result<Outlook, WorkloadError> {
+    let mut outlook = foresee(context).await?;
+    users::foresee(context, &mut outlook).await?;
+    outlook.checks = checks::failing_now(context).await;
+    Ok(outlook)
+}
+
+/// The workloads of the system, or of the user whose process this is.
+pub(crate) async fn foresee(context: &Context) -> Result<Outlook, WorkloadError> {
+    let mut boot = context.systemd.boot().await?;
+    let (found, silent) = match containers::all(&context.systemd).await {
+        Ok(found) => (found, None),
+        Err(error) => (Found::default(), Some(chain(&error))),
+    };
+    let unknown = |container: &Container| {
+        container.unit.as_ref().is_some_and(|unit| !boot.units.contains_key(unit))
+    };
+    if context.systemd.runtime().is_none() && found.running.iter().any(unknown) {
+        (boot.root, boot.root_lingers) = of_root().await;
+    }
+    let record = Record::of(boot::boot_id()?, clock::wall(), &boot.units, &found.running);
+    let record = context.spared(record.without(&context.ignore).with_starters(&boot)).await;
+    let mut outlook = Outlook::of(&record, &boot);
+    outlook.blocking.extend(silent);
+    outlook.risks.extend(found.without);
+    let mut stopped = context.systemd.stopped_services().await?;
+    stopped.retain(|name, _| !any_matches(&context.ignore, name));
+    outlook.risks.extend(risk::ports(&boot, &stopped, &found.running));
+    Ok(outlook)
+}
+
+/// What root's own service manager would start, and whether it runs from the boot on. Without one there is
+/// nothing of the kind.
+async fn of_root() -> (Option<Box<Boot>>, bool) {
+    let runtime = Path::new("/run/user/0");
+    let address = format!("unix:path={}", runtime.join("bus").display());
+    let bus = async {
+        let bus = zbus::connection::Builder::address(address.as_str()).method_timeout(ANSWER);
+        bus.build().await.ok()
+    };
+    let Some(bus) = bus.await else { return (None, false) };
+    let boot = Systemd::of_user(bus, runtime.to_owned()).boot().await.ok();
+    (boot.map(Box::new), Path::new("/var/lib/systemd/linger/root").exists())
+}

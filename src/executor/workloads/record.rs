@@ -1,0 +1,157 @@
+//! `Record`: write down what is running, before it is disturbed.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::{checks, meanwhile, users};
+use crate::{
+    adapters::{clock, containers, state_file},
+    core::workloads::{
+        check,
+        outlook::Boot,
+        record::{Engine, Record, SCHEMA},
+        rootless::sentences,
+    },
+    executor::{Context, WorkloadError, reboot::stale},
+    observe::logging::chain,
+};
+
+/// A second look, directly before a reboot, may take this long.
+const RENEWING: Duration = Duration::from_secs(30);
+
+/// Writes the record durably; it replaces the last one. Nothing is written unless everything could
+/// be seen.
+pub async fn record(context: &Context) -> Result<(), WorkloadError> {
+    let record = users::record(context, observe(context).await?).await?;
+    for machine in context.systemd.machines_by_hand().await? {
+        warn!("machine {} does not come back after a reboot: {}", machine.name, machine.why);
+    }
+    let record = Record { checks: failing_checks(context).await?, ..record };
+    // A cycle begins: what an earlier one has restarted may be restarted again.
+    stale::forget(context)?;
+    state_file::write(&context.record, &record)?;
+    let own = |(user, own): (&String, &Record)| sentences(user, own.doubts.clone());
+    for doubt in record.doubts.iter().cloned().chain(record.users.iter().flat_map(own)) {
+        warn!("{doubt}");
+    }
+    for (user, own) in &record.users {
+        info!(user, units = own.units.len(), containers = own.containers.len(), "recorded");
+    }
+    info!(
+        units = record.units.len(),
+        containers = record.containers.len(),
+        failing = record.failing.len(),
+        failing_checks = record.checks.len(),
+        "recorded what is running"
+    );
+    Ok(())
+}
+
+/// Brings the record up to date that was taken in this boot: packages take their time, and people go on working
+/// meanwhile. `leaving`: the machine is about to reboot. Without, the record is as it was; that keeps nothing
+/// waiting.
+pub(crate) async fn renew(context: &Context, leaving: bool) {
+    let renewed = async {
+        let Some(record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
+            return Ok(());
+        };
+        // What is stopped from the hooks before a reboot on is to come back.
+        let due = leaving || !record.settled;
+        if !due || record.boot_id != context.systemd.this_boot().await?.0 {
+            return Ok(());
+        }
+        let record = users::renew(context, record, leaving).await?;
+        state_file::write(&context.record, &renewed(context, record, leaving).await?)?;
+        Ok::<(), WorkloadError>(())
+    };
+    match timeout(RENEWING, renewed).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            warn!("what was started and stopped since the update began: {}", chain(&error));
+        }
+        Err(_) => {
+            warn!("what was started and stopped since the update began cannot be seen in time");
+        }
+    }
+}
+
+/// The record of the system, or of the user whose process this is, as it is now.
+pub(crate) async fn renewed(
+    context: &Context,
+    record: Record,
+    leaving: bool,
+) -> Result<Record, WorkloadError> {
+    let (now, boot) = look_around(context).await?;
+    let seen = meanwhile::look(context, &record, &now).await?;
+    let now = now.without_restarted(&record, &seen);
+    let record = if record.settled { record } else { record.without_stopped(&now, &seen, &boot) };
+    Ok(if leaving { record.with_news(now) } else { record.without_started(&now) })
+}
+
+/// What runs, of the system or of the user whose process this is.
+pub(crate) async fn observe(context: &Context) -> Result<Record, WorkloadError> {
+    Ok(look_around(context).await?.0)
+}
+
+async fn look_around(context: &Context) -> Result<(Record, Boot), WorkloadError> {
+    // Units first: looking at Podman's containers starts its socket.
+    let boot = context.systemd.boot().await?;
+    let found = containers::all(&context.systemd).await?;
+    for sentence in &found.without {
+        warn!("{sentence}");
+    }
+    let this = context.systemd.this_boot().await?.0;
+    let record = Record::of(this, clock::wall(), &boot.units, &found.running);
+    Ok((record.with_starters(&boot).with_stopped(found.stopped), boot))
+}
+
+/// The names of the admin's checks that fail before anything is done.
+async fn failing_checks(context: &Context) -> Result<Vec<String>, WorkloadError> {
+    let findings = checks::look(context).await;
+    let failing =
+        check::beforehand(&findings).map_err(|unable| WorkloadError::Checks(unable.join("; ")))?;
+    for (_, sentence) in &failing {
+        warn!("{sentence}; as it fails before the update, it is not held against it");
+    }
+    Ok(failing.into_iter().map(|(name, _)| name.to_owned()).collect())
+}
+
+/// The record, without what is to be ignored; `None` when there is none.
+pub(crate) fn load(context: &Context) -> Result<Option<Record>, WorkloadError> {
+    let record: Option<Record> = state_file::read(&context.record, SCHEMA)?;
+    Ok(record.map(|record| record.without(&context.ignore).of_users(&context.users)))
+}
+
+/// Notes that containers were made anew: what is left of one after a power cut is known by its id.
+pub(crate) fn note_ids(
+    context: &Context,
+    engine: Engine,
+    ids: &[(&str, &str)],
+) -> Result<(), WorkloadError> {
+    let Some(mut record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
+        return Ok(());
+    };
+    for container in record.containers.iter_mut().filter(|c| c.engine == engine) {
+        if let Some((_, id)) = ids.iter().find(|(name, _)| *name == container.name) {
+            (*id).clone_into(&mut container.id);
+        }
+    }
+    Ok(state_file::write(&context.record, &record)?)
+}
+
+/// Does not miss these any more, until the next record is taken. Names as the verification has them.
+pub(crate) fn excuse(context: &Context, names: &[&str]) -> Result<(), WorkloadError> {
+    let Some(record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
+        return Ok(());
+    };
+    let excused = names.iter().fold(record, |record, name| record.excusing(name));
+    info!("not missed any more: {}", names.join(", "));
+    Ok(state_file::write(&context.record, &excused)?)
+}
+
+/// Removes the record; there need not be one.
+pub(crate) fn forget(context: &Context) -> Result<(), WorkloadError> {
+    Ok(state_file::remove(&context.record)?)
+}

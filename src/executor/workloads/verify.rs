@@ -1,0 +1,124 @@
+//! `Verify`: is the node as good as it was?
+
+use std::collections::BTreeSet;
+
+use tracing::warn;
+
+use super::{checks, look::look_closely, record, restore::down, users};
+use crate::{
+    adapters::{clock, processes},
+    core::workloads::{
+        check,
+        health::{Awaited, HealthReport},
+        record::{Record, Unit, Units, any_matches},
+        restore_policy::Restore,
+        rootless::Judgement,
+        work,
+        workload_state::{Containers, Observed, Restarts, restarted},
+    },
+    executor::{Context, WorkloadError},
+};
+
+/// What is still starting, the users' included, by the record if there is one.
+pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
+    Ok(match record::load(context)? {
+        Some(record) => judge_all(context, &context.spared(record).await).await?.awaited,
+        None => awaited_in_general(context).await?,
+    })
+}
+
+/// What is at work now, and would be cut off by a disturbance: sentences.
+pub async fn at_work(context: &Context) -> Result<Vec<String>, WorkloadError> {
+    let mut units = context.systemd.under_way().await?;
+    units.retain(|name, _| !any_matches(&context.ignore, name));
+    let deployments = processes::deployments().map_err(WorkloadError::Processes)?;
+    Ok(work::at_work(&units, &deployments, clock::wall()))
+}
+
+async fn judge_all(context: &Context, record: &Record) -> Result<Judgement, WorkloadError> {
+    let mut all = judge(context, record).await?;
+    users::verify(context, record, &mut all).await?;
+    Ok(all)
+}
+
+/// Without a record nothing is missed, and what is still starting is not interrupted all the same.
+async fn awaited_in_general(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
+    let mut units = context.systemd.under_way().await?;
+    units.retain(|name, _| !any_matches(&context.ignore, name));
+    let record = Record::of(String::new(), clock::wall(), &Units::new(), &[]);
+    Ok(Observed { units, at: Some(clock::wall()), ..Observed::default() }.awaited(&record))
+}
+
+/// Compares the node with the record. Without a record nobody can tell a new failure from an old
+/// one: then only what restarts over and over between two calls is seen, and what the admin's checks say.
+pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
+    let record = record::load(context)?;
+    let (mut all, known) = if let Some(record) = record {
+        let record = context.spared(record).await;
+        (judge_all(context, &record).await?, record.checks)
+    } else {
+        warn!(
+            "there is no record: looked for services that keep restarting, and made the admin's checks"
+        );
+        let restarts = restarts(context, Containers::new()).await?;
+        let awaited = awaited_in_general(context).await?;
+        (Judgement { restarts, awaited, ..Judgement::default() }, Vec::new())
+    };
+    let found = checks::look(context).await;
+    all.missing.extend(check::failing_names(&found, &known));
+    let checks = check::failing(&found, &known);
+    let before = context.remember(all.restarts.clone());
+    if let Some(before) = before {
+        let restarted = restarted(&before, &all.restarts, &all.known);
+        all.missing.extend(restarted.iter().map(|(name, _)| name.clone()));
+        all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
+    }
+    all.failing.extend(checks);
+    Ok(HealthReport {
+        failing: all.failing,
+        missing: all.missing,
+        awaited: all.awaited,
+        ..HealthReport::default()
+    })
+}
+
+/// What is wrong with the workloads of the system, or of the user whose process this is.
+pub(crate) async fn judge(context: &Context, record: &Record) -> Result<Judgement, WorkloadError> {
+    let seen = look_closely(context, record).await?;
+    let failing = seen.observed.failing(record);
+    let (awaited, missing) = (seen.observed.awaited(record), seen.observed.missing(record));
+    // What need not be back is tried for as long as the node has to wait anyway.
+    let due = if failing.is_empty() { BTreeSet::new() } else { down(record, &seen.observed) };
+    context.bringing().down = due;
+    // Units that fail now have their sentence, or are excused.
+    let mut known = record.failing.clone();
+    let lenient = record.units.iter().filter(|unit| unit.restore != Restore::Required);
+    known.extend(lenient.map(|unit| unit.name.clone()));
+    // What restarted over and over before is excused, too.
+    let restless = record.units.iter().filter(|unit| unit.restless);
+    known.extend(restless.map(|unit| unit.name.clone()));
+    let restless = record.containers.iter().filter(|own| own.restless);
+    known.extend(restless.map(ToString::to_string));
+    let mut containers = seen.observed.containers;
+    for lenient in record.containers.iter().filter(|c| c.restore != Restore::Required) {
+        containers.remove(&(lenient.engine, lenient.name.clone()));
+    }
+    known.extend(seen.observed.units.into_values().filter(Unit::failing).map(|unit| unit.name));
+    Ok(Judgement {
+        failing,
+        restarts: restarts(context, containers).await?,
+        known,
+        awaited,
+        missing,
+    })
+}
+
+/// How often each of what runs was restarted by itself.
+async fn restarts(context: &Context, containers: Containers) -> Result<Restarts, WorkloadError> {
+    let mut now: Restarts = context.systemd.restarts().await?;
+    now.retain(|name, _| !any_matches(&context.ignore, name));
+    for ((engine, name), container) in containers {
+        now.insert(format!("container {name} ({engine})"), container.restarts);
+    }
+    Ok(now)
+}

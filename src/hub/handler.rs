@@ -1,0 +1,225 @@
+//! Serves one request of one client: takes slots and gives them back.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use tokio::{sync::OwnedMutexGuard, time::Instant};
+use tracing::{info, warn};
+
+use super::{answer::Answer, rhythm::Rhythms};
+use crate::{
+    adapters::{
+        clock,
+        lock::{
+            SlotStore, StoreError,
+            fleetlock::wire::{ClientParams, FULL, HALTED, NONCE, QUEUED, SETTLING},
+            poll::Polled,
+        },
+    },
+    config::hub::Hub,
+    core::lock::semaphore::{Holder, Refusal, SlotsView},
+};
+
+/// Who is not told when to ask again is waited for so long at first.
+const UNTOLD: Duration = Duration::from_secs(30);
+
+/// By which rules it is served.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    /// Who has not polled for this long has left the queue, however rarely it asks.
+    pub ticket_ttl: Duration,
+    /// Nobody is admitted for this long after a slot was given back.
+    pub settle: Duration,
+    /// When a waiting client is told to ask again; zero: it is not told.
+    pub ask_again: Duration,
+}
+
+impl Rules {
+    /// Those of a configuration.
+    #[must_use]
+    pub fn of(hub: &Hub) -> Self {
+        Self { ticket_ttl: hub.ticket_ttl, settle: hub.settle, ask_again: hub.ask_again }
+    }
+
+    /// How long somebody is waited for of whom it is not known when, or whether, he asks again.
+    #[must_use]
+    pub fn first_ttl(&self) -> Duration {
+        let told = Some(self.ask_again.saturating_mul(3)).filter(|told| !told.is_zero());
+        told.unwrap_or(UNTOLD).min(self.ticket_ttl)
+    }
+}
+
+/// Who asks.
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    pub(super) params: ClientParams,
+    /// Which installation it is; empty for clients that do not say.
+    pub(super) nonce: String,
+    /// Host name; empty for clients that do not say.
+    pub(super) name: String,
+}
+
+/// Serves clients.
+#[derive(Debug)]
+pub struct Handler {
+    pub(super) store: SlotStore,
+    rules: Rules,
+    /// Clients with a request under way. What one client asks is done in turn: a late lock after an
+    /// unlock would take a slot that nobody gives back.
+    turns: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
+    rhythms: Mutex<Rhythms>,
+}
+
+impl Handler {
+    /// A handler over `store`.
+    #[must_use]
+    pub fn new(store: SlotStore, rules: Rules) -> Self {
+        Self { store, rules, turns: Mutex::default(), rhythms: Mutex::default() }
+    }
+
+    /// `pre-reboot`
+    pub(super) async fn lock(&self, client: Client) -> Answer {
+        let _turn = self.turn(&client.params).await;
+        let ClientParams { id, group } = &client.params;
+        let ttl = {
+            let mut rhythms = self.rhythms.lock().unwrap_or_else(PoisonError::into_inner);
+            rhythms.asks(&client.params, Instant::now(), &self.rules)
+        };
+        match self.store.poll(group, &claim(&client), ttl).await {
+            // The store knows the id alone.
+            Ok(Polled::Granted(token)) => match self.elsewhere(&client).await {
+                Ok(None) => {
+                    info!(group, ?id, name = client.name, token, "has a slot");
+                    Answer::Granted(token)
+                }
+                Ok(Some((other, view))) => {
+                    let (name, node) = (other.name.clone(), other.node.clone());
+                    warn!(group, ?id, asks = client.name, has = name, "two machines with one id");
+                    Answer::duplicate(Refusal::DuplicateNode { node, name }.to_string(), view)
+                }
+                Err(error) => failed(&error),
+            },
+            Ok(Polled::Waiting { ahead, view }) => self.waiting(id, ahead, view),
+            Err(error) => failed(&error),
+        }
+    }
+
+    /// `steady-state`
+    pub(super) async fn unlock(&self, client: Client) -> Answer {
+        let _turn = self.turn(&client.params).await;
+        let ClientParams { id, group } = &client.params;
+        let given_back = match self.elsewhere(&client).await {
+            Ok(None) => self.store.depart(group, id, NONCE, self.rules.settle).await,
+            Ok(Some(_)) => Ok(false),
+            Err(error) => Err(error),
+        };
+        match given_back {
+            Ok(held) => {
+                if held {
+                    info!(group, ?id, name = client.name, "gave its slot back");
+                }
+                Answer::Ok
+            }
+            Err(error) => failed(&error),
+        }
+    }
+
+    /// The slot of this client's id, and its group, when it is known to be another installation's:
+    /// both have said which they are.
+    async fn elsewhere(&self, client: &Client) -> Result<Option<(Holder, SlotsView)>, StoreError> {
+        if client.nonce.is_empty() {
+            return Ok(None);
+        }
+        let ClientParams { id, group } = &client.params;
+        let view = self.store.view(std::slice::from_ref(group)).await?.remove(group);
+        let view = view.unwrap_or_default();
+        let other = |holder: &&Holder| {
+            let said = &holder.boot_id;
+            holder.nonce == NONCE && !said.is_empty() && *said != client.nonce
+        };
+        let holder = view.slots.holder(id).filter(other).cloned();
+        Ok(holder.map(|holder| (holder, view)))
+    }
+
+    /// Does the store answer, and keep what it is told?
+    pub(super) async fn health(&self) -> Answer {
+        let well = match &self.store {
+            SlotStore::Local(store) => store.writable(),
+            store => store.held(&["default".to_owned()], "", NONCE).await.map(drop),
+        };
+        match well {
+            Ok(()) => Answer::Ok,
+            Err(error) => Answer::of_store(&error),
+        }
+    }
+
+    fn waiting(&self, id: &str, ahead: u64, view: SlotsView) -> Answer {
+        let (kind, value) = why(id, ahead, &view);
+        let ask_again = Some(self.rules.ask_again).filter(|pause| !pause.is_zero());
+        Answer::waiting(kind, value, view, ask_again)
+    }
+
+    async fn turn(&self, client: &ClientParams) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let known = turns.get(client).and_then(Weak::upgrade);
+            known.unwrap_or_else(|| {
+                let new = Arc::default();
+                turns.insert(client.clone(), Arc::downgrade(&new));
+                new
+            })
+        };
+        turn.lock_owned().await
+    }
+}
+
+pub(super) fn failed(error: &StoreError) -> Answer {
+    warn!("the store: {error}");
+    Answer::of_store(error)
+}
+
+/// The claim of a client. Its id may be all that is known of it.
+fn claim(client: &Client) -> Holder {
+    let name = if client.name.is_empty() { &client.params.id } else { &client.name };
+    let shown = name.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
+    Holder {
+        node: client.params.id.clone(),
+        name: shown.collect(),
+        nonce: NONCE.to_owned(),
+        since: clock::wall(),
+        reason: "fleet-lock".to_owned(),
+        release: None,
+        boot_id: client.nonce.clone(),
+        expected_secs: 0,
+        overdue: false,
+    }
+}
+
+/// Why a client waits: what stands in the way of everybody first, then its place.
+fn why(id: &str, ahead: u64, view: &SlotsView) -> (&'static str, String) {
+    let slots = &view.slots;
+    let place = match ahead {
+        0 => "you are next".to_owned(),
+        1 => "1 node is before you".to_owned(),
+        _ => format!("{ahead} nodes are before you"),
+    };
+    if let Some(halt) = &slots.halt {
+        return (HALTED, format!("the group is halted by {}: {}", halt.by, halt.reason));
+    }
+    if let Some(by_hand) = slots.holder(id).filter(|holder| holder.by_hand()) {
+        return (QUEUED, format!("an admin has taken a slot for this id: {}", by_hand.reason));
+    }
+    if slots.available() == 0 {
+        let holders: Vec<&str> = slots.holders.iter().map(|h| h.name.as_str()).collect();
+        let holders = holders.join(", ");
+        return (FULL, format!("all {} slot(s) are taken, by {holders}; {place}", slots.max));
+    }
+    if view.settling {
+        return (SETTLING, format!("the group settles after an unlock; {place}"));
+    }
+    (QUEUED, format!("a slot is free; {place}"))
+}
