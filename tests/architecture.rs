@@ -1,6 +1,9 @@
 //! The arrows between the rooms point one way, core stays pure, and files stay readable.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
+#[path = "architecture/imports.rs"]
+mod imports;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -18,6 +21,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("hub", &["core", "config", "adapters", "observe"]),
     ("daemon", &["core", "config", "adapters", "dbus", "observe"]),
     ("cli", &["core", "config", "adapters", "dbus", "observe"]),
+];
+
+/// The folders that both `core` and `executor` are sorted into.
+const SUBJECTS: &[&str] =
+    &["channel", "container_images", "cycle", "images", "lock", "packages", "reboot", "workloads"];
+
+/// What each of the two has beside them.
+const BESIDE_SUBJECTS: &[(&str, &[&str])] = &[
+    ("core", &["digest", "doctor", "fleet", "glob", "migrate", "template", "time", "window"]),
+    ("executor", &["answer", "calls", "context", "error", "own_unit", "rules", "serve", "service"]),
 ];
 
 /// What decisions may not touch.
@@ -52,6 +65,13 @@ fn sources(folder: &Path) -> Vec<PathBuf> {
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+/// The module that a file holds.
+fn module(path: &Path) -> imports::Name {
+    let inside = path.strip_prefix(root()).unwrap().with_extension("");
+    let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
+    words.filter(|word| word != "mod").collect()
 }
 
 /// The code of a file, without its comments.
@@ -121,6 +141,26 @@ fn the_scanner_sees_both_ways_of_naming_a_room() {
         "use crate::core::plan::Plan;\nuse crate::{\n    adapters::{apt, slots},\n    dbus,\n};";
     let found: Vec<String> = rooms(code).into_iter().collect();
     assert_eq!(found, ["adapters", "core", "dbus"]);
+}
+
+#[test]
+fn core_and_executor_are_sorted_by_the_same_subjects() {
+    for (room, beside) in BESIDE_SUBJECTS {
+        let inside = |path: &PathBuf| module(path).get(1).cloned();
+        let found: BTreeSet<String> =
+            sources(&root().join(room)).iter().filter_map(inside).collect();
+        assert_eq!(found, SUBJECTS.iter().chain(*beside).map(|name| (*name).to_owned()).collect());
+    }
+}
+
+#[test]
+fn no_files_use_each_other_in_a_circle() {
+    let tests = regex::Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod [a-z]+ \{").unwrap();
+    let without_tests = |path: &Path| tests.split(&code(path)).next().unwrap().to_owned();
+    let files = sources(&root()).iter().map(|path| (module(path), without_tests(path))).collect();
+    let graph = imports::graph(&files);
+    assert!(graph.values().flatten().count() > graph.len(), "hardly any import was understood");
+    assert_eq!(imports::circle(graph), None, "move what they share to a file of its own");
 }
 
 #[test]

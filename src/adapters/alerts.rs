@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::http::{self, Peer};
 use crate::{
     config::settings::Alerts,
-    core::workloads::{health::Evidence, record::any_matches},
+    core::{glob::any_matches, workloads::health::Evidence},
     observe::logging::chain,
 };
 

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::core::packages::plan::hex;
+use crate::core::digest::hex;
 
 /// Read at once.
 const BLOCK: usize = 1 << 16;

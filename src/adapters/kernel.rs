@@ -2,14 +2,8 @@
 
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
-use super::{deb_version, layout::Layout};
-use crate::{
-    adapters::{
-        apt::installed::{self, Installed},
-        boot_loader, clock,
-    },
-    core::{reboot::reboot_kind, workloads::health::Evidence},
-};
+use super::{apt::installed::Installed, clock, deb_version, layout::Layout};
+use crate::core::{reboot::reboot_kind, workloads::health::Evidence};
 
 /// The running kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,20 +25,6 @@ pub struct Kernel {
     pub package_version: String,
     /// When its file was put there, in seconds of the wall clock.
     pub placed: i64,
-}
-
-/// Is a kernel installed that is newer than the running one? Containers run their host's: `No`.
-pub async fn evidence(layout: &Layout) -> Evidence {
-    if is_container(layout) {
-        return Evidence::No;
-    }
-    match installed::query(layout).await {
-        Ok(packages) => {
-            let next = boot_loader::next_kernel(layout);
-            judge(&running(), &in_boot(layout, &packages), next.as_deref())
-        }
-        Err(error) => Evidence::Unknown { why: format!("cannot list the kernels: {error}") },
-    }
 }
 
 /// What can be said of the running kernel, given the installed ones. `next`: the release that the boot
@@ -141,7 +121,7 @@ fn package_version(uname_version: &str, signature: &str, release: &str) -> Optio
     rest.split(' ').next().map(str::to_owned)
 }
 
-fn running() -> Running {
+pub(super) fn running() -> Running {
     let uname = rustix::system::uname();
     let text = |word: &std::ffi::CStr| word.to_string_lossy().into_owned();
     let release = text(uname.release());
@@ -152,7 +132,7 @@ fn running() -> Running {
 }
 
 /// Installed kernels that have their file in /boot.
-fn in_boot(layout: &Layout, packages: &[Installed]) -> Vec<Kernel> {
+pub(super) fn in_boot(layout: &Layout, packages: &[Installed]) -> Vec<Kernel> {
     let kernel = |package: &Installed| {
         let release = release_of(&package.name).filter(|_| package.is_complete())?;
         let file = fs::metadata(layout.at("boot").join(format!("vmlinuz-{release}"))).ok()?;
@@ -191,6 +171,7 @@ pub fn is_container(layout: &Layout) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::apt::installed;
 
     /// What a real system of one release says of itself.
     struct Captured {

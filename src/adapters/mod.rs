@@ -26,6 +26,7 @@ pub mod mounts;
 pub mod neighbours;
 pub mod network;
 pub mod node;
+pub mod package_manager;
 pub mod packages;
 pub mod pieces;
 pub mod power;

@@ -11,7 +11,7 @@ use std::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use crate::core::packages::plan::hex;
+use crate::core::digest::hex;
 
 /// lockkeeper's application id (made once with `systemd-id128 new`); part of every node id, so it
 /// must never change.

@@ -19,11 +19,7 @@ use lockkeeper::{
         self,
         settings::{Services, Settings, Workloads},
     },
-    core::{
-        images::Name,
-        packages::plan::{PlanId, is_sha256},
-        reboot::stale::Mode,
-    },
+    core::{digest::is_sha256, images::Name, packages::plan::PlanId, reboot::stale::Mode},
     executor::{
         self, Context, Rules,
         images::{image_plan::Verb, image_slots::Slots},

@@ -7,6 +7,7 @@ mod commands;
 pub mod config;
 pub mod error;
 pub mod image_slots;
+mod output;
 pub mod plans;
 pub mod render;
 pub mod times;

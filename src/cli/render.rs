@@ -11,10 +11,7 @@ use crate::{
         doctor::{Finding, Severity},
         lock::history::Entry,
         reboot::stale::{Fate, Report},
-        workloads::{
-            outlook::{Comes, Outlook},
-            owner::Owner,
-        },
+        workloads::{boot::Comes, outlook::Outlook, owner::Owner},
     },
     dbus::agent::{AcceptedDoc, LockDoc, QueuedDoc, StatusDoc},
 };

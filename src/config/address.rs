@@ -6,7 +6,7 @@ use url::Url;
 
 use super::{
     error::Kind,
-    fragment::{Node, Reader},
+    reader::{Node, Reader},
     value::{Complaint, parsed, texts},
 };
 

@@ -11,9 +11,9 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     error::Kind,
-    fragment::{Node, Reader},
-    keys::{Effective, Show},
     origin::{Located, Origin},
+    reader::{Node, Reader},
+    show::{Effective, Show},
     suggest,
     times::{Days, clock_time, days, end_time},
     value::{self, Complaint, between, parsed},

@@ -13,9 +13,9 @@ use toml::de::{DeTable, DeValue};
 use super::{
     address,
     error::{ConfigError, ConfigErrors, Kind},
-    fragment::{self, Node, Reader},
     layers,
     origin::Located,
+    reader::{self, Node, Reader},
     suggest,
     value::{self, Complaint, between, parsed},
     zones::Zones,
@@ -135,7 +135,7 @@ pub fn load(path: &Path) -> Result<Hub, ConfigErrors> {
     let file: Arc<Path> = Arc::from(path);
     let mut said = Said::default();
     if let Some(layer) = layer {
-        errors.extend(fragment::parse(
+        errors.extend(reader::parse(
             &file,
             &layer.text,
             &Zones::new(Path::new("/")),

@@ -8,18 +8,17 @@ use serde_json::Value;
 
 use super::{
     address,
-    choices::Choice,
-    duration,
     entries::{FreezeEntry, WindowEntry},
-    fragment::{Node, Reader},
     image_slots,
     origin::{Located, Origin, Place},
     probes::ProbeEntry,
     rate::Rate,
+    reader::{Node, Reader},
     settings::{
         ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure,
         OnOverdue, Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
     },
+    show::Effective,
     value::{self, between, texts},
 };
 use crate::core::{
@@ -211,23 +210,6 @@ pub fn known_keys() -> impl Iterator<Item = &'static str> {
     PATHS.iter().chain(lists.into_iter().flatten()).copied()
 }
 
-/// A key with the value the program goes by.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Effective {
-    /// The key; those of a list entry begin with `window[0].` and so on.
-    pub key: String,
-    /// The value: a string or a list of strings, durations in their shortest form.
-    pub value: Value,
-    /// Where it comes from.
-    pub origin: Origin,
-}
-
-impl Effective {
-    pub(super) fn of(key: &str, value: &Located<impl Show>) -> Self {
-        Self { key: key.to_owned(), value: value.value.show(), origin: value.origin.clone() }
-    }
-}
-
 impl Merged {
     /// Every key with value and origin; an empty list is one line.
     pub(super) fn effective(&self) -> Vec<Effective> {
@@ -286,86 +268,5 @@ impl fmt::Display for Replaced {
         let Self { key, place, by } = self;
         let (file, other) = (place.file.display(), by.file.display());
         write!(out, "{file}:{}: {key} does not count: {other}:{} is stronger", place.line, by.line)
-    }
-}
-
-/// How a value looks in a configuration file.
-pub(super) trait Show {
-    fn show(&self) -> Value;
-}
-
-impl Show for Duration {
-    fn show(&self) -> Value {
-        Value::String(duration::format(*self))
-    }
-}
-
-impl Show for String {
-    fn show(&self) -> Value {
-        Value::String(self.clone())
-    }
-}
-
-/// Unset is empty.
-impl Show for Option<String> {
-    fn show(&self) -> Value {
-        Value::String(self.clone().unwrap_or_default())
-    }
-}
-
-/// Unset is empty. Paths are read from text, so that they are text.
-impl Show for Option<PathBuf> {
-    fn show(&self) -> Value {
-        let text = self.as_ref().map(|path| path.to_string_lossy().into_owned());
-        Value::String(text.unwrap_or_default())
-    }
-}
-
-/// Unset is empty.
-impl Show for Option<VersionReq> {
-    fn show(&self) -> Value {
-        Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
-    }
-}
-
-/// Unset is empty.
-impl Show for Option<Rate> {
-    fn show(&self) -> Value {
-        Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
-    }
-}
-
-impl Show for Vec<String> {
-    fn show(&self) -> Value {
-        self.iter().cloned().map(Value::String).collect()
-    }
-}
-
-impl Show for u32 {
-    fn show(&self) -> Value {
-        Value::from(*self)
-    }
-}
-
-impl Show for bool {
-    fn show(&self) -> Value {
-        Value::from(*self)
-    }
-}
-
-impl Show for Origins {
-    fn show(&self) -> Value {
-        if let Self::Patterns(patterns) = self {
-            return patterns.show();
-        }
-        let word =
-            Self::WORDS.into_iter().find_map(|(word, known)| (known == *self).then_some(word));
-        Value::from(word)
-    }
-}
-
-impl<T: Choice> Show for T {
-    fn show(&self) -> Value {
-        Value::String(self.word().to_owned())
     }
 }

@@ -22,7 +22,9 @@ mod layers;
 mod origin;
 pub mod probes;
 pub mod rate;
+mod reader;
 pub mod settings;
+pub mod show;
 mod suggest;
 mod times;
 mod validate;
@@ -31,8 +33,9 @@ mod zones;
 
 use std::path::{Path, PathBuf};
 
+pub use self::show::Effective;
 pub use error::{ConfigError, ConfigErrors, EXIT_CODE, Kind};
-pub use keys::{Effective, known_keys};
+pub use keys::known_keys;
 pub use layers::PRECEDENCE;
 pub use origin::{Origin, Place};
 use settings::Settings;

@@ -9,9 +9,9 @@ use super::{
     address,
     entries::{needed, only_known, optional},
     error::Kind,
-    fragment::{Node, Reader},
-    keys::{Effective, Show},
     origin::Located,
+    reader::{Node, Reader},
+    show::{Effective, Show},
     value::{self, Complaint, between, parsed, texts},
 };
 

@@ -12,12 +12,13 @@ pub use super::choices::{
 };
 use super::{probes::Probe, rate::Rate};
 use crate::core::{
+    digest::hex,
     fleet::missed::Rules,
+    glob::{any_matches, matches},
     lock::semaphore::MEMBERS_GROUP,
-    packages::{choice::Origins, plan::hex},
+    packages::choice::Origins,
     reboot::{reboot_kind::Fast, stale::Mode},
     window::Schedule,
-    workloads::record::{any_matches, matches},
 };
 
 /// Everything configurable, validated.

@@ -3,7 +3,7 @@
 use jiff::civil::{Time, Weekday};
 use serde_json::Value;
 
-use super::{keys::Show, suggest, value::Complaint};
+use super::{show::Show, suggest, value::Complaint};
 use crate::core::window::Monthly;
 
 /// The days of the week, Monday first, as they are written.

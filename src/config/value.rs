@@ -13,8 +13,8 @@ use super::{
     choices::Choice,
     duration::{self, DurationError},
     error::Kind,
-    fragment::{Node, Reader},
     rate::Rate,
+    reader::{Node, Reader},
     suggest,
 };
 use crate::core::{

@@ -9,8 +9,10 @@
 pub mod channel;
 pub mod container_images;
 pub mod cycle;
+pub mod digest;
 pub mod doctor;
 pub mod fleet;
+pub mod glob;
 pub mod images;
 pub mod lock;
 pub mod migrate;

@@ -2,7 +2,7 @@
 
 use zbus::Connection;
 
-use super::{driver::now, snapshot::Snapshot};
+use super::{input::now, snapshot::Snapshot};
 use crate::{
     core::{
         cycle::{

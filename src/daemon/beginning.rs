@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::driver::{AgentError, Paths};
+use super::{error::AgentError, paths::Paths};
 use crate::{
     adapters::state_file,
     config::settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings},

@@ -9,7 +9,9 @@ use std::{
 use tracing::warn;
 
 use crate::{
-    adapters::{clock, layout::Layout, lock::SlotStore, packages, state_file, systemd::Systemd},
+    adapters::{
+        clock, layout::Layout, lock::SlotStore, package_manager, state_file, systemd::Systemd,
+    },
     config::settings::Canary,
     core::packages::canary::{Ripe, SCHEMA, Soaking, Verified},
     observe::logging::chain,
@@ -76,7 +78,7 @@ impl Told {
 
 /// Everything installed, `name:arch` and version. A node with a broken package has verified nothing.
 async fn packages(layout: &Layout) -> Result<BTreeMap<String, String>, String> {
-    let manager = packages::of(layout).map_err(|error| chain(&error))?;
+    let manager = package_manager::of(layout).map_err(|error| chain(&error))?;
     manager.installed().await.map_err(|error| chain(&error))
 }
 

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::{
     adapters::{
-        packages::file_system::mount_point,
+        packages::lack::mount_point,
         state_file::{self, StateFileError},
     },
     core::cycle::{

@@ -7,13 +7,16 @@ use std::{
 };
 
 use sd_notify::NotifyState;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tracing::{debug, error, info, warn};
 
 use super::{
     beginning, connect,
     disk::{self, Disk},
+    error::AgentError,
+    input::{Input, now},
     last_good,
+    paths::Paths,
     publisher::Publisher,
     run_effect::Runner,
     service::serve,
@@ -21,10 +24,8 @@ use super::{
 };
 use crate::{
     adapters::{
-        clock,
         lock::{SlotStore, configured},
-        node::{self, NodeError},
-        state_file::{self, StateFileError},
+        node, state_file,
         systemd::{
             Systemd,
             boot::{BootError, boot_id},
@@ -39,7 +40,7 @@ use crate::{
         container_images::pull,
         cycle::{
             event::Event,
-            invariants::{self, Broken},
+            invariants,
             policy::Policy,
             progress::Progress,
             resume::resume,
@@ -67,66 +68,6 @@ const ZONE_LOOKS: Duration = Duration::from_secs(5);
 
 /// A slot that is not needed is given back within this, or later.
 const GIVE_BACK: Duration = Duration::from_secs(10);
-
-/// Where things are.
-#[derive(Clone, Debug)]
-pub struct Paths {
-    /// Root of the configuration tree (`/`).
-    pub config_root: PathBuf,
-    /// State directory (`/var/lib/lockkeeper`).
-    pub state_dir: PathBuf,
-}
-
-/// Why the agent could not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentError {
-    /// The configuration has errors.
-    #[error("the configuration has errors")]
-    Config(#[source] config::ConfigErrors),
-    /// The state file cannot be read or written.
-    #[error("the agent's state cannot be kept")]
-    State(#[from] StateFileError),
-    /// Who this node is cannot be told.
-    #[error("this node's identity cannot be read")]
-    Node(#[from] NodeError),
-    /// The boot id cannot be read.
-    #[error("the boot id cannot be read")]
-    Boot(#[from] BootError),
-    /// The system bus cannot be used.
-    #[error("the system bus cannot be used")]
-    Bus(#[from] zbus::Error),
-    /// The system bus went away; systemd starts the agent again.
-    #[error("the connection to the system bus was closed")]
-    BusClosed,
-    /// Signals cannot be received.
-    #[error("signals cannot be received")]
-    Signals(#[source] std::io::Error),
-    /// A step would break a promise. Acting on it could take machines down; restarting resumes from
-    /// the state before it.
-    #[error("a step would break a promise, and is not taken")]
-    Promise(#[from] Broken),
-}
-
-/// What reaches the driver.
-#[derive(Debug)]
-pub(super) enum Input {
-    /// A fact.
-    Event(Event),
-    /// The store was looked at for somebody, who is told when the driver knows.
-    Look(Result<Views, String>, oneshot::Sender<()>),
-    /// What uses files that were replaced, for people to see.
-    Stale(Report),
-    /// What has come of pulling images.
-    Images(pull::Report),
-    /// What the release channel has for this node.
-    Release(followed::Report),
-    /// What a check has to say that changes nothing.
-    Notes(Vec<Verdict>),
-    /// How far an effect has come; `None` when it has ended.
-    Progress(Option<Progress>),
-    /// An admin's wish, as an event; the answer says whether it is taken.
-    Ask(Event, oneshot::Sender<Result<(), String>>),
-}
 
 /// The agent.
 #[derive(Debug)]
@@ -530,13 +471,6 @@ impl Agent {
         self.config_problem = Some(why);
         self.take(Event::PolicyChanged).map(drop)
     }
-}
-
-/// Both clocks, read.
-pub(super) fn now() -> Now {
-    let since_boot = clock::since_boot();
-    let mono = Mono(u64::try_from(since_boot.as_millis()).unwrap_or(u64::MAX));
-    Now { wall: clock::wall(), mono }
 }
 
 /// Tells systemd, where there is one to tell.

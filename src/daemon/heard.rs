@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::{Mutex, watch};
 
-use super::{driver::now, snapshot::Snapshot};
+use super::{input::now, snapshot::Snapshot};
 use crate::{adapters::lock::SlotStore, core::time::Mono};
 
 /// Between two looks; a node that says nothing is taken for alive for as long.

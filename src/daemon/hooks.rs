@@ -8,7 +8,7 @@ use crate::{
     dbus::executor::{Cycle, ExecutorProxy, HooksReport},
 };
 
-use super::run_effect::{is_unknown, parse, said};
+use super::calls::{is_unknown, parse, said};
 
 /// The cycle, as hooks are told of it.
 pub(super) fn cycle(state: &State) -> Cycle {

@@ -9,7 +9,7 @@ use std::{
 
 use tracing::{error, warn};
 
-use super::driver::Paths;
+use super::paths::Paths;
 use crate::{
     adapters::state_file,
     config::{self, ConfigErrors, Loaded, settings::Settings},

@@ -7,18 +7,24 @@
 
 mod accept;
 mod beginning;
+mod calls;
 mod canary;
 mod connect;
 mod disk;
 mod driver;
+pub mod error;
 mod heard;
 mod hooks;
+mod input;
 mod last_good;
 mod missed;
 mod omaha;
+pub mod paths;
 mod publisher;
 mod run_effect;
 mod service;
 mod snapshot;
 
-pub use driver::{Agent, AgentError, Paths};
+pub use self::error::AgentError;
+pub use self::paths::Paths;
+pub use driver::Agent;

@@ -8,7 +8,7 @@ use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{debug, warn};
 
-use super::run_effect::parse;
+use super::calls::parse;
 use crate::{
     adapters::{
         channel::omaha::{Client, Server},

@@ -8,8 +8,8 @@ use zbus::{Connection, fdo, message::Header, object_server::SignalEmitter};
 
 use super::{
     accept,
-    driver::{Input, now},
     heard::Heard,
+    input::{Input, now},
     missed,
     snapshot::Snapshot,
 };

@@ -7,8 +7,8 @@ use tracing::{debug, info, warn};
 use zbus::Connection;
 
 use super::{
-    Context,
     calls::{Calls, outdated},
+    context::Context,
     reboot::kexec,
     service::Executor,
 };

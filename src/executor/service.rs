@@ -6,24 +6,25 @@ use tokio::{sync::Mutex, time::timeout};
 use zbus::{Connection, message::Header};
 
 use super::{
-    Context, Rules,
     answer::{done, json, maybe, maybe_plan_id, packages, plan_id, valid_boot_id},
     calls::{Call, Calls},
     channel,
     container_images::{pull, recreate},
+    context::Context,
     cycle::{announce, confirm, hooks},
     images::{
         arrival,
         image_plan::{self, ImagePlan},
     },
     lock::gone,
+    own_unit,
     packages::{
-        apply, at_boot, check, denied, describe, old_kernels, repair,
-        run::{self, Run},
-        stage, undo, unfinished,
+        apply, at_boot, check, denied, describe, old_kernels, repair, run::Run, stage, undo,
+        unfinished,
     },
     reboot::{evidence, request, soft, stale},
-    workloads::{outlook, record, restore, tie, verify},
+    rules::Rules,
+    workloads::{outlook, record, record_file, restore, tie, verify},
 };
 use crate::{
     adapters::{
@@ -97,7 +98,7 @@ impl Executor {
             done(channel::confirmed(&self.context.channel, &self.context.layout, plan))?;
         }
         done(recreate::settle(&self.context))?;
-        done(record::forget(&self.context))
+        done(record_file::forget(&self.context))
     }
 
     fn run<'a>(
@@ -190,7 +191,7 @@ impl Executor {
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
         let _turn = self.workloads.lock().await;
-        done(record::excuse(&self.context, &names))
+        done(record_file::excuse(&self.context, &names))
     }
 
     async fn describe(
@@ -318,7 +319,7 @@ impl Executor {
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
         let _turn = self.packages.lock().await;
-        done(repair::repair(bus, &done(run::own_program())?).await)
+        done(repair::repair(bus, &done(own_unit::own_program())?).await)
     }
 
     async fn apply(
@@ -337,7 +338,7 @@ impl Executor {
             let reason = "a whole system is tried by a boot, and not installed".to_owned();
             return json(&ApplyReport::Refused { reason });
         }
-        let program = done(run::own_program())?;
+        let program = done(own_unit::own_program())?;
         json(&done(apply::apply(&self.run(bus, &program, &plan, Way::There)).await)?)
     }
 
@@ -360,7 +361,7 @@ impl Executor {
             }
             return json(&done(image.reboot(bus, &self.context.systemd, boot_id).await)?);
         }
-        let program = done(run::own_program())?;
+        let program = done(own_unit::own_program())?;
         let run = self.run(bus, &program, &plan, Way::There);
         json(&done(at_boot::reboot(&self.context, &run, boot_id).await)?)
     }
@@ -381,7 +382,7 @@ impl Executor {
             let reason = "an image is tried, and its plan is not known to it".to_owned();
             return json(&ApplyReport::Failed { reason, alone: false });
         }
-        let program = done(run::own_program())?;
+        let program = done(own_unit::own_program())?;
         json(&done(at_boot::finish(&self.run(bus, &program, &plan, Way::There)).await)?)
     }
 
@@ -394,7 +395,7 @@ impl Executor {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
         let _turn = self.packages.lock().await;
-        let program = done(run::own_program())?;
+        let program = done(own_unit::own_program())?;
         // Nothing that is to be remembered stands in front of the way back.
         let denied = done(channel::deny(&self.context.channel, &self.context.layout, &plan));
         // What cannot be gone back from now keeps the node from being healthy, not the packages from going back.

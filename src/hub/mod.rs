@@ -13,10 +13,11 @@ mod group;
 mod handler;
 mod http;
 mod rhythm;
+pub mod rules;
 mod secrets;
 mod server;
 
-pub use self::handler::{Handler, Rules};
+pub use self::{handler::Handler, rules::Rules};
 pub use secrets::{Secrets, SecretsError};
 pub use server::{Limits, Server};
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::handler::Rules;
+use super::rules::Rules;
 use crate::adapters::lock::fleetlock::wire::ClientParams;
 
 /// When each client asked last, and its longest pause.

@@ -15,6 +15,7 @@ use crate::{
     check, staged,
     system::System,
 };
+use lockkeeper::adapters::package_manager;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
@@ -62,7 +63,7 @@ fn of(abis: &[u32]) -> Vec<String> {
 }
 
 async fn remove(system: &System) -> Result<(), packages::PackageError> {
-    packages::of(&system.layout)?.remove_old_kernels(LIMIT).await
+    package_manager::of(&system.layout)?.remove_old_kernels(LIMIT).await
 }
 
 async fn goes(system: &System, plan: &Plan) -> Vec<String> {
@@ -129,7 +130,7 @@ async fn a_removal_that_was_cut_off_is_finished_before_anything_else() {
     fs::remove_file::<PathBuf>(system.root().join("cut")).unwrap();
     old_kernels::go_on(layout, LIMIT).await.unwrap();
     assert_eq!(installed(&system), of(&[3, 4]));
-    assert!(packages::condition(layout).await.unwrap().broken.is_empty());
+    assert!(package_manager::condition(layout).await.unwrap().broken.is_empty());
     // And no more than that.
     old_kernels::go_on(layout, LIMIT).await.unwrap();
 }

@@ -15,9 +15,8 @@ use lockkeeper::{
     core::{
         channel::{
             archive,
-            back::Back,
             followed::Report,
-            listing::Offer,
+            listing::{Back, Offer},
             release::{self, Release, Set},
             rollout::Rollout,
         },

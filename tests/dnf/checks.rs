@@ -63,7 +63,7 @@ async fn a_check_proposes_exact_packages_and_says_why_the_rest_is_kept_back() {
     let plan = report.plan.unwrap();
     assert_eq!(changes(&plan), ["alpha 1-1 > 2-1", "beta 1-1 > 1:2-1", "fresh - > 1-1"]);
     let file = std::fs::read(repository.tree().join("beta-2-1.noarch.rpm")).unwrap();
-    let digest = lockkeeper::core::packages::plan::hex(&Sha256::digest(&file));
+    let digest = lockkeeper::core::digest::hex(&Sha256::digest(&file));
     let beta = &plan.packages[1];
     assert_eq!((&beta.sha256, beta.size), (&digest, file.len() as u64));
     assert_eq!((beta.arch.as_str(), beta.origin.as_str()), ("noarch", "lab"));

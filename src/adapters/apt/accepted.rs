@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use super::{AptError, apt_get, durable, targets::Target};
+use super::{AptError, durable, program, targets::Target};
 use crate::adapters::layout::Layout;
 
 /// The files that an archive speaks of itself in.
@@ -29,7 +29,7 @@ pub(super) async fn take_over(
     if changes.is_empty() {
         return Ok(false);
     }
-    let [theirs] = apt_get::configured(layout, ["Dir::State::Lists/d"]).await?;
+    let [theirs] = program::configured(layout, ["Dir::State::Lists/d"]).await?;
     let mut taken = false;
     for target in sources {
         let of = |source: &str| target.is_named_in(&format!("{source} "));

@@ -1,33 +1,12 @@
 //! How apt and dpkg are called: environment and options, in one place.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::{AptError, config, durable};
+use super::{AptError, config_path, durable, program::program};
 use crate::adapters::{command::Command, layout::Layout};
 
 /// Seconds apt waits for dpkg's lock; a race only, the long wait is [`super::locks`]'.
 const LOCK_SECS: u32 = 120;
-
-/// A program of the packaging system, told to ask nobody anything.
-#[must_use]
-pub fn program(layout: &Layout, name: &str) -> Command {
-    let command = Command::new(name)
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .env("DEBIAN_PRIORITY", "critical")
-        .env("NEEDRESTART_SUSPEND", "1")
-        .env("APT_LISTCHANGES_FRONTEND", "none")
-        .env("APT_LISTBUGS_FRONTEND", "none")
-        .env("UCF_FORCE_CONFFOLD", "1");
-    let command = match layout.apt_config() {
-        Some(file) => command.env("APT_CONFIG", file),
-        None => command,
-    };
-    if layout.with_services() {
-        return command;
-    }
-    // systemctl then does nothing but enable and disable: ENVIRONMENT.md of systemd.
-    command.env("SYSTEMD_OFFLINE", "1")
-}
 
 /// With a file of ours, where there is one; what follows counts more.
 fn configured_by(layout: &Layout, name: &str, file: &Path) -> Command {
@@ -44,7 +23,7 @@ fn always(command: Command) -> Command {
 /// is most of what such a call costs.
 #[must_use]
 pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
-    let mut command = always(configured_by(layout, name, &config::path(layout)));
+    let mut command = always(configured_by(layout, name, &config_path::path(layout)));
     if layout.sources().exists() {
         command =
             options(command, &[("Dir::Etc::SourceList", layout.sources().display().to_string())]);
@@ -78,7 +57,7 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
 pub fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Command {
     let inside = |file: &str| plan_dir.join(file).display().to_string();
     options(
-        always(configured_by(layout, name, &config::of_stage(layout))),
+        always(configured_by(layout, name, &config_path::of_stage(layout))),
         &[
             ("Dir::Etc::SourceList", inside("sources.list")),
             ("Dir::Etc::SourceParts", inside("empty")),
@@ -119,24 +98,6 @@ pub fn for_real(command: Command) -> Command {
         ],
     )
     .args(["-y", "-qq"])
-}
-
-/// The paths that apt's own configuration has for these (`Dir::Etc::SourceList/f`).
-pub async fn configured<const N: usize>(
-    layout: &Layout,
-    keys: [&str; N],
-) -> Result<[PathBuf; N], AptError> {
-    let names: Vec<String> = (0..N).map(|at| format!("P{at}")).collect();
-    let asked = names.iter().map(String::as_str).zip(keys).flat_map(|(name, key)| [name, key]);
-    let shell = program(layout, "apt-config").arg("shell").args(asked).output().await?;
-    let value = |name: &String| {
-        let quoted = shell.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        quoted.and_then(|text| text.strip_prefix('\'')?.strip_suffix('\'')).map(PathBuf::from)
-    };
-    let paths: Option<Vec<PathBuf>> = names.iter().map(value).collect();
-    paths
-        .and_then(|paths| paths.try_into().ok())
-        .ok_or_else(|| AptError::Output { program: "apt-config", line: shell.clone() })
 }
 
 /// dpkg, in the system looked after.

@@ -1,6 +1,6 @@
 //! What is new in a package of a plan: its changelog, down to the version that is installed.
 
-use super::{AptError, apt_get, repository};
+use super::{AptError, apt_get, program, repository};
 use crate::{
     adapters::layout::Layout,
     core::packages::plan::{PackageChange, PlanId},
@@ -38,9 +38,9 @@ async fn staged(
     }
     for file in ["changelog.Debian.gz", "changelog.gz"] {
         let path = format!("./usr/share/doc/{}/{file}", package.name);
-        let archive = apt_get::program(layout, "dpkg-deb").arg("--fsys-tarfile").arg(&deb);
-        let member = apt_get::program(layout, "tar").args(["-xO", "--occurrence=1", &path]);
-        let text = apt_get::program(layout, "gzip").arg("-dc");
+        let archive = program::program(layout, "dpkg-deb").arg("--fsys-tarfile").arg(&deb);
+        let member = program::program(layout, "tar").args(["-xO", "--occurrence=1", &path]);
+        let text = program::program(layout, "gzip").arg("-dc");
         let done = archive.pipe(member)?.pipe(text)?.finish().await?;
         if done.status.success() && !done.stdout.is_empty() {
             return Ok(Some(done.stdout));
@@ -50,7 +50,7 @@ async fn staged(
 }
 
 async fn fetched(layout: &Layout, package: &PackageChange) -> Result<Option<String>, AptError> {
-    let exact = super::resolve::exact_name(package);
+    let exact = super::installed::exact_name(package);
     let ask = apt_get::with_our_lists(layout, "apt-get");
     let done = ask.args(["-qq", "changelog", &exact]).online().finish().await?;
     Ok(Some(done.stdout).filter(|_| done.status.success()))

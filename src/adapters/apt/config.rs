@@ -2,22 +2,15 @@
 //!
 //! It is a file, since only a file can take a list of the configuration back (`#clear`, apt.conf(5)).
 
-use std::{fmt::Write as _, fs, path::PathBuf};
+use std::{fmt::Write as _, fs};
 
-use super::{AptError, apt_get, durable, targets::Target};
+use super::{
+    AptError,
+    config_path::{of_stage, path},
+    durable, program,
+    targets::Target,
+};
 use crate::adapters::layout::Layout;
-
-/// The file; there is none before the first check.
-#[must_use]
-pub fn path(layout: &Layout) -> PathBuf {
-    layout.state().join("apt.conf")
-}
-
-/// The same for work on a stage, which is an archive of its own: no hook is about that.
-#[must_use]
-pub fn of_stage(layout: &Layout) -> PathBuf {
-    layout.state().join("stage.conf")
-}
 
 /// Takes back what runs before a refresh, and what runs after one.
 const NONE_BEFORE: &str = "#clear APT::Update::Pre-Invoke;\n";
@@ -27,7 +20,7 @@ const NONE_AFTER: &str = "#clear APT::Update::Post-Invoke;\n\
 /// Writes both for a system with these sources.
 pub(super) async fn write(layout: &Layout, sources: &[Target]) -> Result<(), AptError> {
     durable::write(&of_stage(layout), &[NONE_BEFORE, NONE_AFTER].concat())?;
-    let dump = apt_get::program(layout, "apt-config").arg("dump").output().await?;
+    let dump = program::program(layout, "apt-config").arg("dump").output().await?;
     durable::write(&path(layout), &text(&dump, sources.iter().any(Target::has_mirrors)))
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, apt_get, durable};
+use super::{AptError, durable, program};
 use crate::adapters::{command::Command, layout::Layout};
 
 /// A file of sources, and the place of an entry in it: a line, or the number of a stanza.
@@ -15,7 +15,7 @@ pub(super) type Entry = (String, usize);
 /// The system's files of sources: the main one first, then those of the folder.
 pub(super) async fn files(layout: &Layout) -> Result<Vec<PathBuf>, AptError> {
     let keys = ["Dir::Etc::SourceList/f", "Dir::Etc::SourceParts/d"];
-    let [main, parts] = apt_get::configured(layout, keys).await?;
+    let [main, parts] = program::configured(layout, keys).await?;
     let main = if layout.sources().exists() { layout.sources() } else { main };
     let entries = fs::read_dir(&parts).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, apt_get, durable, status};
+use super::{AptError, durable, program, status};
 use crate::adapters::{command::Command, layout::Layout};
 
 /// Versions that apt must not see as candidates, and packages that it must leave as they are.
@@ -112,7 +112,7 @@ fn status(layout: &Layout) -> PathBuf {
 /// Where the system's own preferences are: a file and a folder.
 pub(super) async fn own(layout: &Layout) -> Result<(PathBuf, PathBuf), AptError> {
     let keys = ["Dir::Etc::Preferences/f", "Dir::Etc::PreferencesParts/d"];
-    Ok(apt_get::configured(layout, keys).await?.into())
+    Ok(program::configured(layout, keys).await?.into())
 }
 
 fn link(file: &Path, place: &Path) -> Result<(), AptError> {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use super::{AptError, apt_get, entries};
+use super::{AptError, entries, program};
 use crate::adapters::{layout::Layout, node, readable};
 
 /// How the different versions of apt say that they have no key.
@@ -29,9 +29,9 @@ pub(super) async fn about(layout: &Layout, said: &str) -> Vec<String> {
 
 /// apt checks signatures as its user `_apt`.
 async fn unreadable_keys(layout: &Layout) -> Result<Vec<String>, AptError> {
-    let [folder] = apt_get::configured(layout, ["Dir::Etc::TrustedParts/d"]).await?;
+    let [folder] = program::configured(layout, ["Dir::Etc::TrustedParts/d"]).await?;
     // apt 3 does not know the old file any more.
-    let file = apt_get::configured(layout, ["Dir::Etc::Trusted/f"]).await.ok();
+    let file = program::configured(layout, ["Dir::Etc::Trusted/f"]).await.ok();
     let trusted = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut keyrings: BTreeSet<PathBuf> = trusted.chain(file.into_iter().flatten()).collect();
     for source in entries::files(layout).await? {

@@ -3,7 +3,7 @@
 
 use std::{fs::File, path::Path, process::ExitStatus};
 
-use super::{AptError, apt_get};
+use super::{AptError, program};
 use crate::{
     adapters::{command::Command, layout::Layout},
     observe::logging::chain,
@@ -17,7 +17,7 @@ pub(super) async fn around(
     log: &File,
 ) -> Result<ExitStatus, AptError> {
     let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
-    let known = apt_get::program(layout, "apt-config").args(dump).output().await;
+    let known = program::program(layout, "apt-config").args(dump).output().await;
     let known = known.unwrap_or_else(|error| {
         // The way back does not need apt.
         tracing::warn!("apt's hooks are not known: {}", chain(&error));
@@ -32,7 +32,7 @@ pub(super) async fn around(
 /// They are lines for a shell.
 async fn run(layout: &Layout, known: &str, kind: &str, log: &File) -> Result<(), AptError> {
     for line in lines(known, kind) {
-        let hook = apt_get::program(layout, "sh").args(["-c", line]).current_dir(Path::new("/tmp"));
+        let hook = program::program(layout, "sh").args(["-c", line]).current_dir(Path::new("/tmp"));
         let status = hook.run_apart(log).await?;
         if !status.success() {
             tracing::warn!(%status, "{kind} `{line}` did not succeed");

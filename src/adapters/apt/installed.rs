@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use super::{AptError, apt_get, removals, simulation};
+use super::{AptError, apt_get, simulation};
 use crate::{
     adapters::{deb_version::compare, layout::Layout},
     core::packages::plan::{PackageChange, Plan, Removal},
@@ -167,7 +167,7 @@ pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
         _ => Some(format!("{} {} is not installed", wanted.name, wanted.to)),
     };
     let stays = |going: &Removal| {
-        let have = removals::there(installed, going)?;
+        let have = there(installed, going)?;
         Some(format!("{} {} is still installed", have.name, have.version))
     };
     plan.packages.iter().filter_map(lack).chain(plan.removes.iter().filter_map(stays)).collect()
@@ -183,7 +183,7 @@ pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String
         Some(from) => complete(wanted).is_some_and(|have| have.version == *from),
         None => find(installed, wanted).is_none_or(|have| !have.is_broken()),
     }) && plan.removes.iter().all(|going| {
-        removals::there(installed, going)
+        there(installed, going)
             .is_some_and(|have| have.is_complete() && have.version == going.version)
     });
     let newer = |wanted: &PackageChange| {
@@ -195,9 +195,22 @@ pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String
     let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
     let mut ails = Plan::new(rest).map_or_else(Vec::new, |rest| lacks(&rest, installed));
     // What was removed may have been installed again since.
-    let half = plan.removes.iter().filter_map(|going| removals::there(installed, going));
+    let half = plan.removes.iter().filter_map(|going| there(installed, going));
     ails.extend(half.filter(|have| have.is_broken()).map(Installed::sentence));
     ails
+}
+
+/// `name:arch=version`, which apt takes for one package and no other.
+#[must_use]
+pub fn exact_name(package: &PackageChange) -> String {
+    format!("{}:{}={}", package.name, package.arch, package.to)
+}
+
+/// What dpkg has of a package that goes, unless it has gone.
+#[must_use]
+pub fn there<'a>(installed: &'a [Installed], going: &Removal) -> Option<&'a Installed> {
+    let is_it = |have: &&Installed| (&have.name, &have.arch) == (&going.name, &going.arch);
+    installed.iter().find(is_it).filter(|have| !have.is_gone())
 }
 
 #[cfg(test)]

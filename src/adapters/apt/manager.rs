@@ -12,7 +12,6 @@ use super::{
 };
 use crate::{
     adapters::{
-        kernel,
         layout::Layout,
         microcode,
         packages::{Answer, Condition, News, PackageManager, Resolved, Wanted, snapshot},
@@ -154,7 +153,7 @@ impl PackageManager for Apt<'_> {
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {
         async move {
-            let kernel = kernel::evidence(self.layout).await;
+            let kernel = super::kernel::evidence(self.layout).await;
             combine([flag::evidence(self.layout), kernel, microcode::evidence(self.layout)])
         }
         .boxed()

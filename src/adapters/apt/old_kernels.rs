@@ -10,7 +10,7 @@ use super::{
     installed::{self, Installed},
     locks, plans, repair, repository,
     simulation::{self, Simulation},
-    sources, space,
+    sources,
 };
 use crate::{
     adapters::{
@@ -150,9 +150,16 @@ async fn kept(
 ) -> Result<Vec<String>, AptError> {
     let have = installed::query(layout).await?;
     let there = have.iter().filter(|have| !have.is_gone()).map(|have| have.name.as_str());
-    let kernels = there.chain(brought.iter().copied()).filter(|name| space::is_kernel(name));
+    let kernels = there.chain(brought.iter().copied()).filter(|name| is_kernel(name));
     let releases = kernels.filter_map(kernel::release_of);
     let newest = releases.max_by(|a, b| deb_version::compare(a, b)).map(str::to_owned);
     let running = kernel::running_release();
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
+}
+
+/// A package that carries a kernel (not a meta package that only names one).
+pub(super) fn is_kernel(name: &str) -> bool {
+    let rest = name.strip_prefix("linux-image-");
+    let rest = rest.map(|rest| rest.strip_prefix("unsigned-").unwrap_or(rest));
+    rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }

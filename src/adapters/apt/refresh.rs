@@ -23,7 +23,7 @@ use crate::{
         clock,
         command::{Command, Finished},
         layout::Layout,
-        packages::file_system::mount_point,
+        packages::lack::mount_point,
         state_file,
     },
     core::{

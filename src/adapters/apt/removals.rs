@@ -2,7 +2,7 @@
 
 use super::{
     AptError, apt_get,
-    installed::{self, Installed},
+    installed::{self, Installed, there},
 };
 use crate::{
     adapters::{kernel, layout::Layout},
@@ -54,13 +54,6 @@ pub(super) async fn refused(
         refused.extend(removal::objection(rules, &removable).map(|why| (package, why)));
     }
     Ok(refused)
-}
-
-/// What dpkg has of a package that goes, unless it has gone.
-#[must_use]
-pub fn there<'a>(installed: &'a [Installed], going: &Removal) -> Option<&'a Installed> {
-    let is_it = |have: &&Installed| (&have.name, &have.arch) == (&going.name, &going.arch);
-    installed.iter().find(is_it).filter(|have| !have.is_gone())
 }
 
 /// How apt is told to remove those that are still there.

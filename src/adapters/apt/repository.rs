@@ -13,12 +13,15 @@ use std::{
 use sha2::{Digest, Sha256};
 
 use super::{
-    AptError, apt_get, control, durable, installed, removals,
+    AptError, apt_get, control, durable, installed, program, removals,
     simulation::{self, Simulation},
 };
 use crate::{
     adapters::{command::Command, deb_version, layout::Layout},
-    core::packages::plan::{PackageChange, Plan, PlanId, Removal, hex},
+    core::{
+        digest::hex,
+        packages::plan::{PackageChange, Plan, PlanId, Removal},
+    },
 };
 
 /// A flat repository: of what a plan brings, or of what leads back from it.
@@ -125,7 +128,7 @@ pub async fn build(layout: &Layout, repository: &Repository) -> Result<(), AptEr
     let mut index = String::new();
     for package in packages {
         let path = deb_path(dir, package);
-        let control = apt_get::program(layout, "dpkg-deb").arg("-f").arg(&path).output().await?;
+        let control = program::program(layout, "dpkg-deb").arg("-f").arg(&path).output().await?;
         index.push_str(&stanza(id, package, &control)?);
     }
     durable::write(&dir.join("Packages"), &index)?;

@@ -2,7 +2,7 @@
 
 use std::{fs, io};
 
-use super::{AptError, apt_get, durable};
+use super::{AptError, durable, program};
 use crate::{
     adapters::{command::Finished, layout::Layout},
     core::channel::archive::Archive,
@@ -18,7 +18,7 @@ pub async fn bring(layout: &Layout, archives: &[Archive]) -> Result<(), AptError
     if archives.is_empty() {
         return Ok(());
     }
-    let [file] = apt_get::configured(layout, ["Dir::Etc::SourceList/f"]).await?;
+    let [file] = program::configured(layout, ["Dir::Etc::SourceList/f"]).await?;
     let mut text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(AptError::io("read", file))?,

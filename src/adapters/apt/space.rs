@@ -7,13 +7,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AptError, apt_get, control, installed, old_kernels, plans, simulation, way_back};
+use super::{
+    AptError, apt_get, control, installed,
+    old_kernels::{self, is_kernel},
+    plans, simulation, way_back,
+};
 use crate::{
     adapters::{
         layout::Layout,
         packages::{
             error::and,
-            file_system::{self, Lack, Need, Scarce, mount_point},
+            file_system::{self, Need},
+            lack::{Lack, Scarce, mount_point},
         },
     },
     core::packages::{
@@ -252,7 +257,7 @@ async fn old_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
 
 /// What each package of a plan takes, by the lists and by dpkg's record.
 async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
-    let exact = plan.packages.iter().map(super::resolve::exact_name);
+    let exact = plan.packages.iter().map(super::installed::exact_name);
     let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
     let done = show.finish().await?;
     if !done.status.success() {
@@ -284,13 +289,6 @@ async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
         }
     };
     Ok(plan.packages.iter().map(size).collect())
-}
-
-/// A package that carries a kernel (not a meta package that only names one).
-pub(super) fn is_kernel(name: &str) -> bool {
-    let rest = name.strip_prefix("linux-image-");
-    let rest = rest.map(|rest| rest.strip_prefix("unsigned-").unwrap_or(rest));
-    rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// What the largest kernel takes in /boot, which the next one will, too.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{AptError, apt_get, entries::Entry};
+use super::{AptError, apt_get, entries::Entry, program};
 use crate::{
     adapters::{command::Command, layout::Layout},
     core::packages::choice::Release,
@@ -41,7 +41,7 @@ pub(super) async fn all(layout: &Layout) -> Result<Vec<Target>, AptError> {
 pub(super) async fn known(layout: &Layout) -> Result<Known, AptError> {
     let mut known = Known::new();
     // The later one counts.
-    for apt_get in [apt_get::program(layout, "apt-get"), apt_get::with_our_lists(layout, "apt-get")]
+    for apt_get in [program::program(layout, "apt-get"), apt_get::with_our_lists(layout, "apt-get")]
     {
         let lines = ask(apt_get, &[]).await?;
         let found = lines.lines().filter_map(target).filter(|(_, release)| {

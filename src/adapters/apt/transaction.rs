@@ -6,7 +6,6 @@ use super::{
     AptError, apt_get, faults, installed,
     locks::{self, DailyLock},
     plans::{self, Outcome},
-    removals,
     repair::{self, Snapshot},
     repository::{self, Repository},
     simulation::Simulation,
@@ -115,7 +114,7 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
 /// way back would not lead to what was there before. One that is not complete is none of them.
 fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<String> {
     let mut removes = plan.removes.iter().filter_map(|going| {
-        let now = removals::there(have, going).filter(|have| have.is_complete())?;
+        let now = installed::there(have, going).filter(|have| have.is_complete())?;
         let text = || format!("{} is at {}, and was {}", now.name, now.version, going.version);
         (now.version != going.version).then(text)
     });
@@ -155,7 +154,7 @@ fn surprise(plan: &Plan, have: &[installed::Installed], mut next: Simulation) ->
             .iter()
             .any(|p| (&p.name, &p.arch, &p.to) == (&install.name, &install.arch, &install.to))
     });
-    let still = plan.removes.iter().filter(|going| removals::there(have, going).is_some());
+    let still = plan.removes.iter().filter(|going| installed::there(have, going).is_some());
     let still: Vec<Removal> = still.cloned().collect();
     stage::difference(&missing, &still, &next)
 }

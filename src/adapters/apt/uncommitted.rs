@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use super::apt_get;
+use super::program;
 use crate::adapters::layout::Layout;
 
 /// It only looks.
@@ -15,7 +15,7 @@ pub(super) async fn against(layout: &Layout) -> Option<String> {
     if !refuses(&settings) {
         return None;
     }
-    let unclean = apt_get::program(layout, "etckeeper").args(["unclean", "-d"]);
+    let unclean = program::program(layout, "etckeeper").args(["unclean", "-d"]);
     let done = unclean.arg(layout.at("etc")).within(LIMIT).finish().await.ok()?;
     let text = "etckeeper lets nothing be installed while changes in /etc are not committed: etckeeper commit";
     done.status.success().then(|| text.to_owned())

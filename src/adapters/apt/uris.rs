@@ -3,7 +3,7 @@
 use super::{AptError, apt_get, sources};
 use crate::{
     adapters::{command::Command, layout::Layout},
-    core::packages::plan::is_sha256,
+    core::digest::is_sha256,
 };
 
 /// One file apt would download.

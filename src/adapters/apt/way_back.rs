@@ -7,18 +7,17 @@
 use std::collections::BTreeSet;
 
 use super::{
-    AptError, apt_get, cached, control, durable,
+    AptError, apt_get, cached, control, download, durable,
     installed::{self, Installed},
-    plans, removals,
+    plans, program, removals,
     repository::{self, Repository},
-    resolve, stage,
 };
 use crate::{
     adapters::{
         command::last_lines,
         layout::Layout,
         packages::{
-            file_system::mount_point,
+            lack::mount_point,
             way_back::{Earlier, How, WayBack},
         },
     },
@@ -193,7 +192,7 @@ async fn fetch(
             rest.push(package.clone());
         }
     }
-    match stage::download(layout, &Repository::back(layout, id, rest)).await {
+    match download::download(layout, &Repository::back(layout, id, rest)).await {
         Ok(()) => return Ok(survey.archived.clone()),
         Err(error @ AptError::Full { .. }) => return Err(error),
         Err(error) => {
@@ -210,7 +209,7 @@ async fn replaced(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError>
     let mut replaced = BTreeSet::new();
     for package in &plan.packages {
         let deb = repository::deb_path(stage.dir(), package);
-        let field = apt_get::program(layout, "dpkg-deb").arg("-f").arg(deb).arg("Replaces");
+        let field = program::program(layout, "dpkg-deb").arg("-f").arg(deb).arg("Replaces");
         let field = field.output().await?;
         let names = control::names(&field).filter(|name| *name != package.name);
         replaced.extend(names.map(str::to_owned));
@@ -243,7 +242,7 @@ async fn from_archive(
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let exact = wanted.iter().map(resolve::exact_name);
+    let exact = wanted.iter().map(installed::exact_name);
     let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
     // A version it knows nothing of makes it fail; what it prints of the others counts.
     let shown = show.finish().await?.stdout;
@@ -275,7 +274,7 @@ async fn repacked(
     let dir = layout.back(id);
     let incoming = dir.join("download");
     durable::fresh_folder(&incoming)?;
-    let repack = apt_get::program(layout, "dpkg-repack")
+    let repack = program::program(layout, "dpkg-repack")
         .arg(format!("--root={}", layout.root().display()))
         .args(["--deb-option=-Zgzip", "--deb-option=-z1"])
         .arg(format!("{}:{}", have.name, have.arch))
@@ -291,7 +290,8 @@ async fn repacked(
     }
     let place = repository::deb_path(&dir, &wanted);
     // Its exit status is no proof: of a package that is not wholly installed it makes nothing.
-    if !done.status.success() || stage::take(&stage::files_in(&incoming)?, &wanted, &place).is_err()
+    if !done.status.success()
+        || download::take(&download::files_in(&incoming)?, &wanted, &place).is_err()
     {
         let said = last_lines(done.said(), 2);
         return missing(format!("dpkg-repack makes no package of it: {said}"));

@@ -10,7 +10,10 @@ use std::{
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, syncfs};
 
-use super::{VENDOR, decoded, grub_env};
+use super::{
+    grub_env,
+    variables::{VENDOR, decoded},
+};
 
 /// It outlives a boot, can be read before there is a kernel, and after it (`efivarfs`).
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];

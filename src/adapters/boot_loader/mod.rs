@@ -6,9 +6,12 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use self::{choices::Choices, systemd_boot::Said};
-use super::layout::Layout;
-use crate::adapters::{mounts, scripts::trusted_file};
+use self::{
+    choices::Choices,
+    systemd_boot::Said,
+    variables::{VENDOR, decoded},
+};
+use super::{layout::Layout, mounts, scripts::trusted_file};
 
 pub mod choices;
 mod grub;
@@ -16,9 +19,8 @@ mod grub_entry;
 pub mod grub_env;
 mod grub_line;
 mod systemd_boot;
+mod variables;
 
-/// Where loaders and systems leave each other notes (Boot Loader Interface).
-const VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// Where the partition of the firmware, or that of the loader, may be mounted.
 const PARTITIONS: [&str; 3] = ["efi", "boot", "boot/efi"];
 /// Where the kernel shows the firmware's variables.
@@ -257,13 +259,6 @@ fn variable(layout: &Layout, name: &str) -> Option<String> {
 
 fn variable_below(root: &Path, name: &str) -> Option<String> {
     decoded(&fs::read(root.join(VARIABLES).join(format!("{name}-{VENDOR}"))).ok()?)
-}
-
-/// Its text: four bytes, then UTF-16 that ends with a zero. `None` when there is none.
-fn decoded(bytes: &[u8]) -> Option<String> {
-    let units = bytes.get(4..)?.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
-    let text = String::from_utf16(&units.take_while(|unit| *unit != 0).collect::<Vec<_>>()).ok()?;
-    Some(text).filter(|text| !text.is_empty())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use crate::{adapters::deb_version, core::workloads::record::any_matches};
+use crate::{adapters::deb_version, core::glob::any_matches};
 
 /// What is not in the entries.
 #[derive(Debug, Default)]

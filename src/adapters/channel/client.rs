@@ -25,7 +25,8 @@ use crate::{
             listing::Listing,
             release::{Release, plain},
         },
-        packages::plan::{SystemImage, hex},
+        digest::hex,
+        packages::plan::SystemImage,
     },
 };
 

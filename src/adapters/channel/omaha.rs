@@ -14,8 +14,7 @@ use crate::{
     core::channel::{
         omaha::{
             course::{Course, Decision, SCHEMA, With, decide},
-            event::Event,
-            news::News,
+            news::{Event, News},
             request::{About, Node, Request},
             response::Response,
             when::When,

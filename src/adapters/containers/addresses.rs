@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use bollard::{models::EndpointSettings, query_parameters::KillContainerOptionsBuilder};
 use tokio::time::{Instant, sleep};
 
-use super::{Client, ContainerError};
+use super::{Client, error::ContainerError};
 use crate::core::workloads::address::{Place, holder};
 
 /// How often one that ends is looked at.

@@ -17,11 +17,11 @@ use bollard::{
 };
 use jiff::Timestamp;
 
-use super::{ContainerError, foreign};
+use super::{error::ContainerError, foreign};
 use crate::{
     adapters::restore_policies,
     core::workloads::{
-        order::Compose,
+        container::Compose,
         orphan::strangers,
         owner,
         record::{Container, Engine, Health, Policy, Stopped},
@@ -322,7 +322,7 @@ mod tests {
 
     use super::*;
     use crate::core::workloads::{
-        order::Until,
+        container::Until,
         restore_policy::{Restore, RestorePolicy},
     };
 

@@ -9,7 +9,7 @@ use std::{
 
 use zbus::Connection;
 
-use super::{Client, ContainerError};
+use super::{Client, error::ContainerError};
 use crate::{
     adapters::scripts::{self, Order, trusted, trusted_file},
     core::container_images::recreate::Service,

@@ -9,8 +9,8 @@ use bollard::{
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
-use super::{Client, ContainerError};
-use crate::core::container_images::pull::{Named, Tag};
+use super::{Client, error::ContainerError};
+use crate::core::container_images::{name::Tag, pull::Named};
 
 /// A registry that says nothing for so long is given up.
 const SILENCE: Duration = Duration::from_secs(300);

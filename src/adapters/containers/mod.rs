@@ -12,11 +12,11 @@ use std::{
 };
 
 use tokio::net::UnixStream;
-
 use tracing::warn;
 
+pub use self::{client::Client, error::ContainerError};
+use super::systemd::{Systemd, SystemdError, jobs::Started};
 use crate::{
-    adapters::systemd::{Systemd, SystemdError, jobs::Started},
     core::workloads::record::{Container, Engine, Stopped},
     observe::logging::chain,
 };
@@ -24,6 +24,7 @@ use crate::{
 mod addresses;
 mod client;
 pub mod compose;
+mod error;
 mod events;
 #[cfg(test)]
 mod fake;
@@ -31,59 +32,9 @@ mod foreign;
 mod images;
 mod podman;
 
-pub use client::Client;
-
 const PODMAN_SOCKET: &str = "podman.socket";
 /// How long systemd may take to open Podman's socket.
 const OPENING: Duration = Duration::from_secs(30);
-
-/// An engine did not do what was asked.
-#[derive(Debug, thiserror::Error)]
-pub enum ContainerError {
-    /// It is installed and at work, and does not answer.
-    #[error("{engine} does not answer")]
-    Silent {
-        /// Which.
-        engine: Engine,
-        /// Why.
-        source: bollard::errors::Error,
-    },
-    /// It does not work, and says why.
-    #[error("{engine} does not work: {why}")]
-    Broken {
-        /// Which.
-        engine: Engine,
-        /// Its words.
-        why: String,
-    },
-    /// It is at work and has no socket where it ought to be.
-    #[error("{engine} is active, but there is no socket at {}", path.display())]
-    NoSocket {
-        /// Which.
-        engine: Engine,
-        /// Where it was looked for.
-        path: PathBuf,
-    },
-    /// Podman's socket unit could not be started.
-    #[error("podman.socket cannot be started: {why}")]
-    NotOpened {
-        /// What systemd said.
-        why: String,
-    },
-    /// It answered with an error.
-    #[error("{engine} cannot {what}")]
-    Request {
-        /// Which.
-        engine: Engine,
-        /// What was asked for.
-        what: String,
-        /// What it said.
-        source: bollard::errors::Error,
-    },
-    /// systemd could not be asked about the engine's units.
-    #[error(transparent)]
-    Systemd(#[from] SystemdError),
-}
 
 /// The containers of every engine that is at work.
 #[derive(Debug, Default)]

@@ -2,11 +2,16 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use super::installed::{self, Installed, full_name};
+use super::{
+    installed::{self, Installed, full_name},
+    program,
+};
 use crate::{
     adapters::{
+        command::Command,
         layout::Layout,
         packages::{
+            PackageError, durable,
             plans::Way,
             way_back::{How, WayBack},
         },
@@ -102,6 +107,29 @@ pub fn is_kernel(package: &PackageChange, release: &str) -> bool {
 #[must_use]
 pub fn name(package: &PackageChange) -> String {
     format!("{}-{}.{}", package.name, package.to, package.arch)
+}
+
+/// dnf, on its way through a course.
+pub(super) fn command(layout: &Layout, course: &Course) -> Result<Command, PackageError> {
+    let dnf = program::offline(layout);
+    let files = course.comes.iter().map(|package| course.file(package));
+    match course.way {
+        Way::There => Ok(dnf.arg("upgrade").args(files)),
+        Way::Back => {
+            // Of two lines of files dnf would take the first only.
+            let files: Vec<String> = files.map(|file| file.display().to_string()).collect();
+            let names: Vec<String> = course.goes.iter().map(name).collect();
+            let line = |verb: &str, what: &[String]| match what {
+                [] => String::new(),
+                _ => format!("{verb} {}\n", what.join(" ")),
+            };
+            let script = [line("downgrade", &files), line("remove", &names), "run\n".to_owned()];
+            let script = script.concat();
+            let path = course.dir.join("script");
+            durable::write(&path, &script)?;
+            Ok(dnf.arg("shell").arg(path))
+        }
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //! - rpm writes a package down before its old version is gone: cut off in between, both are there.
 
 mod course;
+mod download;
 pub mod installed;
 mod manager;
 mod news;

@@ -88,7 +88,7 @@ fn sha256(text: &str) -> Option<String> {
             other => u8::try_from(other).ok()?,
         });
     }
-    (found.len() == 32).then(|| crate::core::packages::plan::hex(&found))
+    (found.len() == 32).then(|| crate::core::digest::hex(&found))
 }
 
 /// What stands behind a backslash in a Python bytes literal, as `repr` writes it.

@@ -5,18 +5,17 @@ use std::{path::PathBuf, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    course::{self, Course},
+    course::{self, Course, command},
     installed::{self, Installed},
     program, repair,
     stage::{self, Test},
 };
 use crate::{
     adapters::{
-        command::Command,
         kernel,
         layout::Layout,
         packages::{
-            PackageError, durable, locks,
+            PackageError, locks,
             log::Log,
             plans::{self, Outcome, Way},
         },
@@ -151,29 +150,6 @@ fn no_way(plan: &Plan, course: &Course, have: &[Installed]) -> Option<String> {
     let stuck = plan.packages.iter().filter(|package| !led(package)).filter(changed);
     let names: Vec<String> = stuck.map(course::name).collect();
     (!names.is_empty()).then(|| format!("there is no way back from {}", names.join(", ")))
-}
-
-/// dnf, on its way through a course.
-pub(super) fn command(layout: &Layout, course: &Course) -> Result<Command, PackageError> {
-    let dnf = program::offline(layout);
-    let files = course.comes.iter().map(|package| course.file(package));
-    match course.way {
-        Way::There => Ok(dnf.arg("upgrade").args(files)),
-        Way::Back => {
-            // Of two lines of files dnf would take the first only.
-            let files: Vec<String> = files.map(|file| file.display().to_string()).collect();
-            let names: Vec<String> = course.goes.iter().map(course::name).collect();
-            let line = |verb: &str, what: &[String]| match what {
-                [] => String::new(),
-                _ => format!("{verb} {}\n", what.join(" ")),
-            };
-            let script = [line("downgrade", &files), line("remove", &names), "run\n".to_owned()];
-            let script = script.concat();
-            let path = course.dir.join("script");
-            durable::write(&path, &script)?;
-            Ok(dnf.arg("shell").arg(path))
-        }
-    }
 }
 
 /// Goes through a course, after what an earlier attempt has left. An error means that something may have

@@ -7,7 +7,7 @@ use std::{fs, path::PathBuf};
 
 use super::{
     course::{self, Course},
-    offers, program, stage,
+    download, offers, program,
 };
 use crate::{
     adapters::{
@@ -62,7 +62,7 @@ pub async fn secure(
     };
     let offered = course(offered);
     durable::fresh_folder(&offered.dir)?;
-    let lost = stage::download(layout, &offered).await?;
+    let lost = download::download(layout, &offered).await?;
     let mut packages = Vec::new();
     for package in &plan.packages {
         let how = match earlier(package) {
@@ -81,7 +81,7 @@ pub async fn secure(
         packages.push(Earlier { name: package.name.clone(), how });
     }
     let back = WayBack { packages, ..WayBack::default() };
-    stage::sync(&course(back.changes()))?;
+    download::sync(&course(back.changes()))?;
     plans::set_way_back(layout, &plan.id, &back)
 }
 
@@ -94,7 +94,7 @@ async fn how(
 ) -> How {
     let why = match found {
         None => lost.unwrap_or("no repository has it any more").to_owned(),
-        Some(course) => match stage::check_signatures(layout, &course).await {
+        Some(course) => match download::check_signatures(layout, &course).await {
             Ok(None) => match course.comes.into_iter().next() {
                 Some(package) => return How::Archive { package },
                 None => String::new(),

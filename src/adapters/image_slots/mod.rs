@@ -23,8 +23,6 @@ pub mod image;
 mod notes;
 pub mod tree;
 
-pub use notes::{Adopted, UNFIT};
-
 use std::{
     fs::{self, File},
     io,
@@ -39,6 +37,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::notes::Adopted;
 use super::{
     boot_loader::{
         self,
@@ -323,7 +322,7 @@ impl Place {
             }
             remove_unless_held(&self.home(name))?;
         }
-        for note in notes::ALL {
+        for note in ALL {
             state_file::remove(&self.top.join(note)).map_err(io::Error::other)?;
         }
         remove_unless_held(&self.top)
@@ -391,6 +390,20 @@ fn release(path: &Path) -> io::Result<()> {
         Err(error) => Err(error.into()),
     }
 }
+
+pub(crate) const ADOPTED: &str = "adopted.json";
+
+pub(crate) const DENIED: &str = "denied.json";
+
+pub(crate) const OFFERED: &str = "offered.json";
+
+pub(crate) const BEFORE: &str = "before.json";
+
+/// The image from a channel that did not do here last.
+pub const UNFIT: &str = "unfit.json";
+
+/// All of them. The last one says that there is something to undo.
+pub(crate) const ALL: [&str; 5] = [UNFIT, DENIED, OFFERED, BEFORE, ADOPTED];
 
 #[cfg(test)]
 mod tests {

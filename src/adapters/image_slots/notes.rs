@@ -2,20 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Place, SCHEMA};
+use super::{ADOPTED, BEFORE, DENIED, OFFERED, Place, SCHEMA};
 use crate::{
     adapters::state_file::{self, StateFileError},
     core::images::{Name, Starter},
 };
-
-const ADOPTED: &str = "adopted.json";
-const DENIED: &str = "denied.json";
-const OFFERED: &str = "offered.json";
-const BEFORE: &str = "before.json";
-/// The image from a channel that did not do here last.
-pub const UNFIT: &str = "unfit.json";
-/// All of them. The last one says that there is something to undo.
-pub(super) const ALL: [&str; 5] = [UNFIT, DENIED, OFFERED, BEFORE, ADOPTED];
 
 /// What the machine was before it was made ready for slots.
 #[derive(Clone, Debug, Serialize, Deserialize)]

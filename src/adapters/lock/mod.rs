@@ -2,70 +2,38 @@
 //!
 //! Every store keeps the contract that `tests/lock_contract.rs` checks.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use self::poll::Polled;
+pub use self::{
+    error::StoreError,
+    node_record::NodeRecord,
+    stored::{Token, parse_slots},
+};
 use crate::core::{
     fleet::missed::{Missed, Silence},
     lock::{
         change::Change,
         history::Entry,
         quorum::{Aside, Cluster},
-        semaphore::{Holder, Refusal, SCHEMA, Slots, SlotsView, Views},
+        semaphore::{Holder, SlotsView, Views},
     },
     packages::canary::Verified,
     workloads::health::Evidence,
 };
 
 pub mod configured;
+mod error;
 pub mod etcd;
 pub mod fleetlock;
 pub mod local;
+mod node_record;
 pub mod poll;
-
-/// Fencing token of an acquired slot (etcd: the revision of the transaction that admitted us).
-pub type Token = i64;
-
-/// Why a store did not do what was asked.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// The store cannot be reached, or has no quorum. The outcome of a write is unknown.
-    #[error("{what}")]
-    Unreachable {
-        /// Endpoint and cause, short.
-        what: String,
-    },
-    /// What answers is not a usable store (not etcd, a newer schema, access denied).
-    #[error("{what}")]
-    Unusable {
-        /// What is wrong and what to do.
-        what: String,
-    },
-    /// The semaphore's own rules say no.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-}
-
-/// What a node tells the fleet about itself, for `status` and for load balancers.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct NodeRecord {
-    /// Host name.
-    pub name: String,
-    /// Where it is in the cycle (`Phase::word`).
-    pub phase: String,
-    /// What it runs, what it waits for, short.
-    pub text: String,
-    /// `in-service`, `draining` or `down`; also stored alone under `/service/<node>`.
-    pub service: String,
-    /// The id that its cloud has for it, if it has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub instance: Option<String>,
-    /// Where load balancers reach it, if the admin says so; told alone, under `/address/<node>`.
-    #[serde(skip)]
-    pub address: Option<String>,
-}
+mod stored;
 
 /// The semaphores of a fleet in some store, one a group. Clones are the same store.
 #[derive(Clone, Debug)]
@@ -456,43 +424,6 @@ impl SlotStore {
 fn no_canaries() -> StoreError {
     let what = "canaries are known only by a lock in etcd (strategy = \"etcd-lock\")".to_owned();
     StoreError::Unusable { what }
-}
-
-/// `slots` with the admission of `claim` dated by the time it `waited`, on the claimant's own clock.
-fn dated(mut slots: Slots, claim: &Holder, waited: Duration) -> Slots {
-    let waited = jiff::SignedDuration::try_from(waited).unwrap_or_default();
-    let same =
-        |h: &&mut Holder| h.node == claim.node && h.nonce == claim.nonce && h.since == claim.since;
-    for holder in slots.holders.iter_mut().filter(same) {
-        holder.since = claim.since.checked_add(waited).unwrap_or(claim.since);
-    }
-    slots
-}
-
-/// The semaphore as stored at `place` (a key, a path).
-///
-/// # Errors
-/// When it is none, or a newer program's.
-pub fn parse_slots(bytes: &[u8], place: &str) -> Result<Slots, StoreError> {
-    parse(bytes, place)
-}
-
-/// A value that says its schema, as stored at `place`. A newer one is refused and so never
-/// overwritten by a program that would lose half of it.
-fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], place: &str) -> Result<T, StoreError> {
-    #[derive(serde::Deserialize)]
-    struct Schema {
-        schema: u32,
-    }
-    let unusable = |what: String| StoreError::Unusable { what: format!("{place}: {what}") };
-    let not_ours = |cause| unusable(format!("not a value of lockkeeper's ({cause})"));
-    let Schema { schema } = serde_json::from_slice(bytes).map_err(not_ours)?;
-    if schema > SCHEMA {
-        return Err(unusable(format!(
-            "written by a newer lockkeeper (schema {schema}, known here {SCHEMA}): update this one"
-        )));
-    }
-    serde_json::from_slice(bytes).map_err(not_ours)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A poller has a ticket like any waiter, and its place among them. It keeps the ticket by polling:
 //! who has not asked for the ticket's time to live has left the queue.
 
-use super::Token;
+use super::stored::Token;
 use crate::core::lock::semaphore::SlotsView;
 
 /// What one poll brought.

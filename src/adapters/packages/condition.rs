@@ -2,8 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
-use super::{PackageError, locks, of};
-use crate::adapters::{apt::repair, layout::Layout};
+use super::{PackageError, locks};
 
 /// The packages of a system at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,23 +45,6 @@ impl Changed {
         let mark =
             |meta: &fs::Metadata| format!("{}:{}.{}", meta.ino(), meta.mtime(), meta.mtime_nsec());
         Some(Self { at, mark: written.iter().map(mark).collect::<Vec<_>>().join(" ") })
-    }
-}
-
-/// Looks at the packages of a system. Where there is no package manager that we know, there is nothing of
-/// theirs to wait for.
-///
-/// # Errors
-/// When it cannot be told.
-pub async fn condition(layout: &Layout) -> Result<Condition, PackageError> {
-    match of(layout) {
-        Ok(manager) => manager.condition().await,
-        // Whoever looks after the system: dpkg is at work there.
-        Err(PackageError::NoManager(_)) if layout.at("var/lib/dpkg/status").exists() => {
-            repair::condition(layout).await
-        }
-        Err(PackageError::NoManager(_)) => Ok(Condition::default()),
-        Err(error) => Err(error),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use super::{file_system::Lack, snapshot::SnapshotError};
+use super::{lack::Lack, snapshot::SnapshotError};
 use crate::{
     adapters::{command::CommandError, state_file::StateFileError},
     core::packages::plan::PlanId,
@@ -154,7 +154,7 @@ impl PackageError {
         let path = path.into();
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Self::Full { mount: super::file_system::mount_point(&path) }
+                Self::Full { mount: super::lack::mount_point(&path) }
             }
             _ => Self::Io { what, path, source },
         }

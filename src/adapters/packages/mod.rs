@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, fmt, fs, future::ready, path::Path, time::Durat
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 
-use super::{apt::Apt, command::Command, dnf::Dnf};
+use self::plans::{Outcome, Way};
+pub use self::{condition::Condition, error::PackageError};
+use super::{command::Command, layout::Layout};
 use crate::{
     config::settings::{NewDependencies, Packages, Removals, Snapshot},
     core::{
@@ -26,6 +28,7 @@ pub mod error;
 pub mod faulty;
 pub mod file_system;
 pub mod kernels;
+pub mod lack;
 pub mod locks;
 pub mod log;
 pub mod plans;
@@ -33,11 +36,6 @@ pub mod progress;
 pub mod snapshot;
 pub mod stage;
 pub mod way_back;
-
-use super::layout::Layout;
-pub use condition::{Condition, condition};
-pub use error::PackageError;
-use plans::{Outcome, Way};
 
 /// What a package manager answers, some time.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
@@ -203,37 +201,10 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence>;
 }
 
-/// Where rpm may keep its database, in each of its formats (`%_dbpath`, `%_db_backend`).
-const RPM_DATABASES: [&str; 6] = [
-    "usr/lib/sysimage/rpm/rpmdb.sqlite",
-    "usr/lib/sysimage/rpm/Packages.db",
-    "usr/lib/sysimage/rpm/Packages",
-    "var/lib/rpm/rpmdb.sqlite",
-    "var/lib/rpm/Packages.db",
-    "var/lib/rpm/Packages",
-];
-
-/// The package manager of a system, by what it keeps its packages in.
-///
-/// # Errors
-/// When there is none that is known, or nobody can tell which.
-pub fn of(layout: &Layout) -> Result<Box<dyn PackageManager + '_>, PackageError> {
-    let dpkg = layout.at("var/lib/dpkg/status").exists();
-    let rpm = RPM_DATABASES.iter().any(|path| layout.at(path).exists());
-    match (dpkg, rpm) {
-        (true, false) => Ok(Box::new(Apt::new(layout))),
-        (false, true) => Ok(Box::new(Dnf::new(layout))),
-        (false, false) => Err(PackageError::NoManager("neither dpkg's status nor an rpm database")),
-        // Either can be installed beside the other, to look into the other's packages.
-        (true, true) if distribution(layout).is_like("debian") => Ok(Box::new(Apt::new(layout))),
-        (true, true) if distribution(layout).is_like("fedora") => Ok(Box::new(Dnf::new(layout))),
-        (true, true) => Err(PackageError::NoManager("dpkg's status beside an rpm database")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::package_manager::of;
 
     fn found(files: &[(&str, &str)]) -> String {
         let dir = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{PackageError, durable, snapshot::Arranged, way_back::WayBack};
 use crate::{
     adapters::{layout::Layout, state_file},
+    config::settings::WithoutWayBack,
     core::{
         channel::followed::Source,
         packages::plan::{Plan, PlanId},
@@ -346,4 +347,16 @@ pub fn prune(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
         }
     }
     Ok(())
+}
+
+/// Refuses a plan with a package that there is no way back from, when such plans are not wanted.
+pub fn judge(layout: &Layout, id: &PlanId, policy: WithoutWayBack) -> Result<(), PackageError> {
+    let missing = match (policy, way_back(layout, id)?) {
+        (WithoutWayBack::Allow, _) | (_, None) => return Ok(()),
+        (WithoutWayBack::Refuse, Some(back)) => back.missing(),
+    };
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(PackageError::NoWayBack { packages: missing.join("; ") })
 }

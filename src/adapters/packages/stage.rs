@@ -3,7 +3,6 @@
 use super::{
     PackageError, PackageManager,
     plans::{self, Way},
-    way_back,
 };
 use crate::{
     adapters::layout::Layout,
@@ -30,7 +29,7 @@ pub async fn stage(
     plans::forget_result(layout, id, Way::Back)?;
     if good {
         manager.prove(&plan).await?;
-        if let Err(error) = way_back::judge(layout, id, policy) {
+        if let Err(error) = plans::judge(layout, id, policy) {
             manager.clear(id)?;
             return Err(error);
         }
@@ -52,6 +51,6 @@ async fn make(
     policy: WithoutWayBack,
 ) -> Result<(), PackageError> {
     manager.fill(plan).await?;
-    way_back::judge(layout, &plan.id, policy)?;
+    plans::judge(layout, &plan.id, policy)?;
     plans::publish(layout, &plan.id)
 }

@@ -2,12 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PackageError, plans};
-use crate::{
-    adapters::layout::Layout,
-    config::settings::WithoutWayBack,
-    core::packages::plan::{PackageChange, Plan, PlanId, Removal},
-};
+use crate::core::packages::plan::{PackageChange, Plan, Removal};
 
 /// What leads back from a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,16 +108,4 @@ impl WayBack {
         };
         self.packages.iter().chain(&self.removed).filter_map(missing).collect()
     }
-}
-
-/// Refuses a plan with a package that there is no way back from, when such plans are not wanted.
-pub fn judge(layout: &Layout, id: &PlanId, policy: WithoutWayBack) -> Result<(), PackageError> {
-    let missing = match (policy, plans::way_back(layout, id)?) {
-        (WithoutWayBack::Allow, _) | (_, None) => return Ok(()),
-        (WithoutWayBack::Refuse, Some(back)) => back.missing(),
-    };
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(PackageError::NoWayBack { packages: missing.join("; ") })
 }

@@ -15,7 +15,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::core::{
     channel::index::{AVERAGE, Builder, Index, LONGEST, Piece, SHORTEST},
-    packages::plan::hex,
+    digest::hex,
 };
 
 /// Read at once.

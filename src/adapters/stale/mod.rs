@@ -10,17 +10,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, major, makedev, statx};
+use rustix::fs::{StatxFlags, major, makedev};
 
-use crate::{
-    adapters::{
-        state_file::StateFileError,
-        systemd::{Systemd, SystemdError, boot::BootIdError},
-    },
-    core::reboot::stale::{Facts, Mode, Process, Report, Rules, Scan, judge},
+use self::look_up::look_up;
+use super::{
+    state_file::StateFileError,
+    systemd::{Systemd, SystemdError, boot::BootIdError},
 };
+use crate::core::reboot::stale::{Facts, Mode, Process, Report, Rules, Scan, judge};
 
 mod cgroup;
+mod look_up;
 mod maps;
 pub mod restarted;
 mod script;
@@ -253,11 +253,6 @@ fn is_it(file: (u64, u64), mapped: (u64, u64)) -> bool {
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
     let found = look_up(path, StatxFlags::INO)?;
     Ok((makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
-}
-
-fn look_up(path: &Path, what: StatxFlags) -> io::Result<Statx> {
-    let flags = AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
-    Ok(statx(CWD, path, flags, what)?)
 }
 
 #[cfg(test)]

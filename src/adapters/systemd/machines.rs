@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
 use super::{Systemd, SystemdError, failed, proxies::MachinesProxy, says};
-use crate::core::workloads::outlook::Machine;
+use crate::core::workloads::boot::Machine;
 
 /// Has a link for each guest that libvirt starts with itself.
 const AUTOSTART: &str = "/etc/libvirt/qemu/autostart";

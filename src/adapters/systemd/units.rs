@@ -12,8 +12,8 @@ use crate::{
     core::{
         reboot::stale::{Facts, Obstacle},
         workloads::{
+            boot::{Boot, PODMAN_RESTART},
             health::Evidence,
-            outlook::{Boot, PODMAN_RESTART},
             record::{Unit, Units},
             restore_policy::RestorePolicy,
             workload_state::Restarts,

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{
     args::{AddArgs, PaceArgs, RolloutChange, SetSource, Which},
-    open, say, this_machine,
+    common::{open, say, this_machine},
 };
 use crate::{
     adapters::{channel::publisher::Publisher, packages::this_system},

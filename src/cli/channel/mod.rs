@@ -1,30 +1,29 @@
 //! `rebootctl channel`: the admin's side of release channels.
 
 pub mod args;
+mod common;
 mod edit;
 mod publish;
 mod source;
 
 use std::{
     io::{self, Write},
-    path::Path,
     time::Duration,
 };
 
-use args::{ChannelArgs, ChannelCommand};
-
+use self::{
+    args::{ChannelArgs, ChannelCommand},
+    common::{open, say, this_machine},
+};
 use super::error::CliError;
 use crate::{
     adapters::{
-        apt::set::installed_set,
         channel::{
             ChannelError,
             publisher::{Lifetimes, PublishError, Publisher, Turn},
         },
         clock,
-        packages::this_system,
     },
-    core::channel::release::Set,
     observe::logging::chain,
 };
 
@@ -98,33 +97,6 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             source::mirror_to(&source, &target, &root).await
         }
     }
-}
-
-/// The channel in a folder.
-fn open(folder: &Path) -> Result<Publisher, CliError> {
-    Ok(Publisher::open(folder, Lifetimes::default())?)
-}
-
-/// What this machine runs, with a warning for what nobody else could install.
-async fn this_machine() -> Result<Set, CliError> {
-    let system = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
-    let known = installed_set().await.map_err(|error| CliError::Failed(chain(&error)))?;
-    let (packages, unknown) = known;
-    for package in unknown {
-        writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;
-    }
-    if packages.is_empty() {
-        let said = "the archives of this machine know none of its packages: apt-get update";
-        return Err(CliError::Failed(said.to_owned()));
-    }
-    let (distribution, arch) = system;
-    let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
-    Ok(Set { distribution: id, codename, arch, archives, packages, image: None })
-}
-
-fn say(text: &str) -> Result<u8, CliError> {
-    io::stdout().write_all(text.as_bytes())?;
-    Ok(0)
 }
 
 impl From<PublishError> for CliError {

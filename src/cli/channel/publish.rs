@@ -8,7 +8,7 @@ use std::{
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::say;
+use super::common::say;
 use crate::{
     adapters::{
         channel::bucket::{self, Bucket},
@@ -16,7 +16,7 @@ use crate::{
         state_file,
     },
     cli::error::CliError,
-    core::packages::plan::{hex, is_sha256},
+    core::digest::{hex, is_sha256},
     observe::logging::chain,
 };
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use url::Url;
 
-use super::{edit::shown, say};
+use super::{common::say, edit::shown};
 use crate::{
     adapters::{
         channel::{

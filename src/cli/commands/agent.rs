@@ -5,30 +5,24 @@ use std::{
     time::Duration,
 };
 
-use super::{print, print_json, reach};
+use super::reach::{self, control_proxy, status_proxy};
 use crate::{
     adapters::clock,
-    cli::{error::CliError, plans, render},
+    cli::{
+        error::CliError,
+        output::{print, print_json},
+        plans, render,
+    },
     core::{
         cycle::{explain::Explanation, progress::Progress},
         packages::denied::Lift,
         workloads::outlook::Outlook,
     },
     dbus::{
-        agent::{AcceptRequest, AcceptedDoc, ControlProxy, StatusDoc, StatusProxy, SupplyDoc},
+        agent::{AcceptRequest, AcceptedDoc, StatusDoc, SupplyDoc},
         executor::{Changelog, PlanDetails},
     },
 };
-
-/// The agent, for everyone.
-pub async fn status_proxy() -> Result<StatusProxy<'static>, CliError> {
-    Ok(StatusProxy::new(&zbus::Connection::system().await?).await?)
-}
-
-/// The agent, for admins.
-pub async fn control_proxy() -> Result<ControlProxy<'static>, CliError> {
-    Ok(ControlProxy::new(&zbus::Connection::system().await?).await?)
-}
 
 pub async fn explain(json: bool) -> Result<u8, CliError> {
     let doc: Explanation = serde_json::from_str(&status_proxy().await?.explain().await?)?;

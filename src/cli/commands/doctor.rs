@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use serde::Serialize;
 
 use super::{
-    hooks, print, print_json,
+    hooks,
     reach::{Reach, access, credentials, options},
 };
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
     cli::{
         args::Target,
         error::{CliError, TROUBLE},
+        output::{print, print_json},
         render,
     },
     config::{

@@ -4,12 +4,11 @@ use std::{fmt::Write, time::Duration};
 
 use super::{
     lock::{admin, by_admin},
-    print,
     reach::{DEFAULT_GROUP, Reach, options, status},
 };
 use crate::{
     adapters::{clock, lock::etcd::Access},
-    cli::{args::Target, error::CliError},
+    cli::{args::Target, error::CliError, output::print},
     config,
     core::lock::{change::AdminOp, semaphore::Halt},
     dbus::agent::{LockDoc, StatusDoc},

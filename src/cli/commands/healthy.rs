@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{print, reach};
-use crate::{cli::error::CliError, dbus::agent::StatusDoc};
+use super::reach;
+use crate::{
+    cli::{error::CliError, output::print},
+    dbus::agent::StatusDoc,
+};
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);

@@ -4,10 +4,13 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::{print, print_json};
 use crate::{
     adapters::scripts::{self, Found},
-    cli::{error::CliError, render::table},
+    cli::{
+        error::CliError,
+        output::{print, print_json},
+        render::table,
+    },
     config::{
         self,
         settings::{Hooks, Settings},

@@ -10,10 +10,9 @@ use std::{path::Path, time::Duration};
 
 use zbus::{fdo::DBusProxy, names::BusName};
 
-use super::print;
 use crate::{
     adapters::{lock::configured, node, state_file, systemd::Systemd},
-    cli::error::CliError,
+    cli::{error::CliError, output::print},
     config::{
         self,
         settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Strategy},

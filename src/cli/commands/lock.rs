@@ -8,16 +8,14 @@ use std::{
 
 use serde::Serialize;
 
-use super::{
-    print, print_json,
-    reach::{Reach, access, options, status as agent_status},
-};
+use super::reach::{Reach, access, options, status as agent_status};
 use crate::{
     adapters::{clock, lock::NodeRecord, node},
     cli::{
         args::{Format, StatusArgs, Target},
         brief,
         error::CliError,
+        output::{print, print_json},
         render,
     },
     core::lock::{

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::{lock, print, print_json, reach, unattended};
+use super::{lock, reach, unattended};
 use crate::{
     adapters::{
         lock::{
@@ -16,6 +16,7 @@ use crate::{
     cli::{
         args::{Migration, SourceArgs},
         error::CliError,
+        output::{print, print_json},
     },
     config::{self, settings::Strategy},
     core::migrate::{Plan, Source, plan},

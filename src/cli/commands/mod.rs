@@ -13,19 +13,15 @@ mod reach;
 mod stale;
 mod unattended;
 
-use std::{
-    io::{self, Write},
-    path::Path,
-};
-
-use crate::{adapters::clock, dbus::agent::AcceptRequest};
+use std::{io, path::Path};
 
 use super::{
     args::{Args, Command},
     channel, config,
     error::CliError,
-    image_slots, times, windows,
+    image_slots, windows,
 };
+use crate::{adapters::clock, dbus::agent::AcceptRequest};
 
 /// Runs `args`.
 pub async fn run(args: Args) -> Result<u8, CliError> {
@@ -81,19 +77,4 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
             Ok(code)
         }
     }
-}
-
-/// Prints text for people.
-fn print(text: &str) -> Result<u8, CliError> {
-    write(&times::local(text))
-}
-
-fn write(text: &str) -> Result<u8, CliError> {
-    io::stdout().write_all(text.as_bytes())?;
-    Ok(0)
-}
-
-/// Prints a document as JSON.
-fn print_json(document: &impl serde::Serialize) -> Result<u8, CliError> {
-    write(&(serde_json::to_string_pretty(document)? + "\n"))
 }

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use super::agent::{control_proxy, status_proxy};
 use crate::{
     adapters::{
         clock,
@@ -16,7 +15,7 @@ use crate::{
         error::CliError,
     },
     core::lock::{change::Change, history::Entry},
-    dbus::agent::{LockDoc, StatusDoc},
+    dbus::agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
 };
 
 /// Deadline of one request to etcd.
@@ -193,4 +192,14 @@ fn only(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {
             "this node is not in group {group:?}; it is in {known} (other groups: --endpoint)"
         ))
     })
+}
+
+/// The agent, for everyone.
+pub async fn status_proxy() -> Result<StatusProxy<'static>, CliError> {
+    Ok(StatusProxy::new(&zbus::Connection::system().await?).await?)
+}
+
+/// The agent, for admins.
+pub async fn control_proxy() -> Result<ControlProxy<'static>, CliError> {
+    Ok(ControlProxy::new(&zbus::Connection::system().await?).await?)
 }

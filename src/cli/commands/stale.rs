@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{print, print_json};
 use crate::{
     adapters::{
         stale::{
@@ -11,7 +10,11 @@ use crate::{
         },
         systemd::Systemd,
     },
-    cli::{error::CliError, render},
+    cli::{
+        error::CliError,
+        output::{print, print_json},
+        render,
+    },
     config,
     core::reboot::stale::{Mode, Rules},
     observe::logging::chain,

@@ -8,10 +8,13 @@ use std::{
 
 use serde::Serialize;
 
-use super::{print, print_json};
 use crate::{
     adapters::migrate::unattended,
-    cli::{args::UnattendedArgs, error::CliError},
+    cli::{
+        args::UnattendedArgs,
+        error::CliError,
+        output::{print, print_json},
+    },
     config::{self, settings::Strategy},
     core::{
         doctor::Unattended,

@@ -5,38 +5,8 @@
 //! no longer than somebody needs it, and what only the mark says is obeyed where it can mean one thing only.
 
 use jiff::Timestamp;
-use semver::Version;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::listing::{Listing, Offer};
-
-/// Where nodes go that run a recalled release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Value", into = "String")]
-pub enum Back {
-    /// To this older one.
-    To(Version),
-    /// Nowhere, until there is a newer one.
-    Stay,
-}
-
-/// What is no version leads nowhere.
-impl From<Value> for Back {
-    fn from(value: Value) -> Self {
-        let version = value.as_str().and_then(|text| Version::parse(text).ok());
-        version.map_or(Self::Stay, Self::To)
-    }
-}
-
-impl From<Back> for String {
-    fn from(back: Back) -> Self {
-        match back {
-            Back::To(version) => version.to_string(),
-            Back::Stay => "stay".to_owned(),
-        }
-    }
-}
+use super::listing::{Back, Listing, Offer};
 
 impl Listing {
     /// The older release that nodes go back to which run this one; `None`: they stay. Where the older one was
@@ -109,6 +79,7 @@ impl Listing {
 mod tests {
     use super::*;
     use crate::core::channel::rollout::Rollout;
+    use semver::Version;
 
     fn now() -> Timestamp {
         Timestamp::from_second(1_800_000_000).unwrap()

@@ -6,8 +6,7 @@ use jiff::Timestamp;
 use semver::Version;
 
 use super::{
-    back::Back,
-    listing::{Listing, Offer},
+    listing::{Back, Listing, Offer},
     rollout::Rollout,
 };
 

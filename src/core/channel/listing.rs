@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use semver::{Version, VersionReq};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{
-    back::Back,
     document::{self, DocumentError, Others},
     rollout::Rollout,
 };
@@ -144,6 +144,33 @@ impl Listing {
     /// The same, to change it.
     pub fn offer_mut(&mut self, version: &Version) -> Option<&mut Offer> {
         self.releases.iter_mut().find(|offer| offer.version == *version)
+    }
+}
+
+/// Where nodes go that run a recalled release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Value", into = "String")]
+pub enum Back {
+    /// To this older one.
+    To(Version),
+    /// Nowhere, until there is a newer one.
+    Stay,
+}
+
+/// What is no version leads nowhere.
+impl From<Value> for Back {
+    fn from(value: Value) -> Self {
+        let version = value.as_str().and_then(|text| Version::parse(text).ok());
+        version.map_or(Self::Stay, Self::To)
+    }
+}
+
+impl From<Back> for String {
+    fn from(back: Back) -> Self {
+        match back {
+            Back::To(version) => version.to_string(),
+            Back::Stay => "stay".to_owned(),
+        }
     }
 }
 

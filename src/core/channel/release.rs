@@ -11,9 +11,9 @@ use super::{
     document::{self, DocumentError, Others},
     pins::{self, Pin},
 };
-use crate::core::packages::{
-    choice::Distribution,
-    plan::{SystemImage, is_sha256},
+use crate::core::{
+    digest::is_sha256,
+    packages::{choice::Distribution, plan::SystemImage},
 };
 
 /// Format of a [`Release`].

@@ -5,13 +5,16 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::pull::{is_same, short};
-use crate::core::workloads::{
-    container::Engine,
-    order::Order,
-    record::{Record, RecordedContainer, Unit, any_matches},
-    restore_policy::Restore,
-    wrapped,
+use super::{name::is_same, pull::short};
+use crate::core::{
+    glob::any_matches,
+    workloads::{
+        container::Engine,
+        order::Order,
+        record::{Record, RecordedContainer, Unit},
+        restore_policy::Restore,
+        wrapped,
+    },
 };
 
 /// Format of the stored [`Journal`].
@@ -356,8 +359,7 @@ impl Journal {
 mod tests {
     use super::*;
     use crate::core::workloads::{
-        container::testing::running,
-        order::Compose,
+        container::{Compose, testing::running},
         record::Units,
         unit::testing::{service, words},
     };

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gate, patience,
+    gate,
     policy::Policy,
     state::{HoldOff, Job, Phase, State, SupplyTask, Task},
     verdict::{Concern, Verdict, Word},
@@ -61,7 +61,7 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
     .chain(retrying(state))
     .chain(last(state))
     .chain(cure(state, policy))
-    .chain(patience::explain(state))
+    .chain(awaited(state))
     .filter(|other| other.code != verdict.code)
     .collect();
     also.dedup();
@@ -71,7 +71,7 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
 fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     let at = state.entered.wall;
     let doing = |word: Word, text: String| Verdict::new(word, text).since(at);
-    if let Some(awaited) = patience::explain(state)
+    if let Some(awaited) = awaited(state)
         && !matches!(state.phase, Phase::Failed { .. })
     {
         return awaited;
@@ -456,4 +456,31 @@ fn what(job: &Job) -> String {
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
         None => format!("a reboot ({})", job.reason),
     }
+}
+
+/// What is awaited, for people; `None` when nothing waits for anything.
+#[must_use]
+pub fn awaited(state: &State) -> Option<Verdict> {
+    let awaited = &state.patience.awaited;
+    let wrong = match &state.phase {
+        Phase::Verifying { healthy_since: Some(_), .. } => return None,
+        Phase::Verifying { failing, .. } => failing.as_slice(),
+        _ => &[],
+    };
+    if awaited.is_empty() {
+        return None;
+    }
+    let sentences: Vec<String> = awaited
+        .iter()
+        .map(|awaited| match awaited.since {
+            Some(since) => format!("{} since {since:.0}", awaited.text),
+            None => awaited.text.clone(),
+        })
+        .collect();
+    let mut text = format!("waiting for what is still starting: {}", sentences.join("; "));
+    if !wrong.is_empty() {
+        text = format!("{text}; not healthy yet: {}", wrong.join("; "));
+    }
+    let since = awaited.iter().filter_map(|awaited| awaited.since).min();
+    Some(Verdict::new(Word::StillStarting, text).since(since.unwrap_or(state.entered.wall)))
 }

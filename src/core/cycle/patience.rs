@@ -5,10 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    state::{Phase, State},
-    verdict::{Verdict, Word},
-};
 use crate::core::{time::Mono, workloads::health::Awaited};
 
 /// What was awaited at the last look, and for how long something has been.
@@ -45,33 +41,6 @@ impl Patience {
         let awaited = self.before + self.since.map_or(Duration::ZERO, |since| now.since(since));
         now.since(start).saturating_sub(awaited)
     }
-}
-
-/// What is awaited, for people; `None` when nothing waits for anything.
-#[must_use]
-pub fn explain(state: &State) -> Option<Verdict> {
-    let awaited = &state.patience.awaited;
-    let wrong = match &state.phase {
-        Phase::Verifying { healthy_since: Some(_), .. } => return None,
-        Phase::Verifying { failing, .. } => failing.as_slice(),
-        _ => &[],
-    };
-    if awaited.is_empty() {
-        return None;
-    }
-    let sentences: Vec<String> = awaited
-        .iter()
-        .map(|awaited| match awaited.since {
-            Some(since) => format!("{} since {since:.0}", awaited.text),
-            None => awaited.text.clone(),
-        })
-        .collect();
-    let mut text = format!("waiting for what is still starting: {}", sentences.join("; "));
-    if !wrong.is_empty() {
-        text = format!("{text}; not healthy yet: {}", wrong.join("; "));
-    }
-    let since = awaited.iter().filter_map(|awaited| awaited.since).min();
-    Some(Verdict::new(Word::StillStarting, text).since(since.unwrap_or(state.entered.wall)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! The etcd behind the lock: quorum, members, alarms, versions, size.
 
-use super::{Finding, Store, note, trouble, warning, well};
+use super::{
+    facts::Store,
+    finding::{Finding, note, trouble, warning, well},
+};
 use crate::core::lock::quorum::{Alarm, Cluster, Leader, Member};
 
 /// The oldest etcd that is supported.
@@ -26,7 +29,7 @@ pub(super) fn examine(store: &Store, on_node: bool) -> Vec<Finding> {
     if on_node {
         findings.extend(place(cluster));
     }
-    if !super::in_trouble(&findings) {
+    if !super::finding::in_trouble(&findings) {
         findings.push(all_well(cluster));
     }
     findings

@@ -1,6 +1,10 @@
 //! What keeps updates away from this machine: what `explain` says of it, and what mends that.
 
-use super::{Finding, Severity, Waits, lock};
+use super::{
+    facts::Waits,
+    finding::{Finding, Severity},
+    lock,
+};
 use crate::core::{
     cycle::verdict::{Concern, Verdict, Word},
     lock::semaphore::Halt,

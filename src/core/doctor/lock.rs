@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Node, Severity, Store, note, trouble, warning, well};
+use super::{
+    facts::{Node, Store},
+    finding::{Finding, Severity, note, trouble, warning, well},
+};
 use crate::core::lock::semaphore::{Halt, Holder, SlotsView};
 
 pub(super) fn examine(store: &Store) -> Vec<Finding> {

@@ -1,6 +1,10 @@
 //! This machine's own part: configuration, agent, clock, and who else updates it.
 
-use super::{Finding, Machine, Mode, kept, neighbours, note, trouble, warning, well};
+use super::{
+    facts::{Machine, Mode},
+    finding::{Finding, note, trouble, warning, well},
+    kept, neighbours,
+};
 
 /// `lock_is_seen`: the lock is examined beside this.
 pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
@@ -153,7 +157,11 @@ mod tests {
     use super::*;
     use crate::core::{
         cycle::verdict::{Verdict, Word},
-        doctor::{Agent, Severity, Waits, testing::good},
+        doctor::{
+            facts::{Agent, Waits},
+            finding::Severity,
+            testing::good,
+        },
         lock::semaphore::Halt,
     };
 

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::PlanId;
 use crate::core::container_images::{
-    pull::{is_same, short},
+    name::is_same,
+    pull::short,
     recreate::{self, Journal},
 };
 

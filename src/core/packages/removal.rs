@@ -1,7 +1,7 @@
 //! May an installed package go, for an update that would have it removed?
 
 use super::choice::Rules;
-use crate::core::workloads::record::any_matches;
+use crate::core::glob::any_matches;
 
 /// An installed package that an update would have removed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! A template's text into tokens.
 
-use super::TemplateError;
+use super::error::TemplateError;
 
 /// A piece of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@
 //! Values that are missing are errors too, where Go prints `<no value>`: half a configuration is worse
 //! than the last one.
 
+mod error;
 mod functions;
 pub mod keys;
 mod lexer;
@@ -16,20 +17,8 @@ mod printf;
 mod render;
 mod value;
 
-pub use keys::Keys;
-pub use value::Value;
-
-use parser::Node;
-
-/// What is wrong with a template, or with what it was given.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {what}")]
-pub struct TemplateError {
-    /// Counted from 1.
-    pub line: usize,
-    /// What.
-    pub what: String,
-}
+use self::parser::Node;
+pub use self::{error::TemplateError, keys::Keys, value::Value};
 
 /// A template, understood.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,9 +2,11 @@
 
 use std::iter::Peekable;
 
-use super::TemplateError;
-use super::functions::is_function;
-use super::lexer::{Piece, Token};
+use super::{
+    error::TemplateError,
+    functions::is_function,
+    lexer::{Piece, Token},
+};
 
 /// Something to do, with the line it is on.
 #[derive(Clone, Debug, PartialEq)]

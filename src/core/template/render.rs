@@ -1,9 +1,12 @@
 //! What is to be done, done.
 
-use super::functions::call;
-use super::parser::{Block, Command, Kind, Node, Operand, Pipeline, What};
-use super::value::Value;
-use super::{Keys, TemplateError};
+use super::{
+    Keys,
+    error::TemplateError,
+    functions::call,
+    parser::{Block, Command, Kind, Node, Operand, Pipeline, What},
+    value::Value,
+};
 
 pub(super) fn render(nodes: &[Node], dot: &Value, keys: &Keys) -> Result<String, TemplateError> {
     let variables = vec![(String::new(), dot.clone())];

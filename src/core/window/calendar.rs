@@ -8,7 +8,7 @@ use jiff::{
     tz::{AmbiguousOffset, AmbiguousTimestamp, TimeZone},
 };
 
-use super::{Freeze, LONGEST_WINDOW, Monthly, Window};
+use super::definition::{Freeze, LONGEST_WINDOW, Monthly, Window};
 
 /// From `opens` to just before `closes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

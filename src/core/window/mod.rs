@@ -12,67 +12,18 @@
 //! [`HORIZON`] away.
 
 mod calendar;
+mod definition;
 mod openings;
 
 use std::time::Duration;
 
-use jiff::{
-    Timestamp,
-    civil::{Date, Time, Weekday},
-    tz::TimeZone,
+use jiff::{Timestamp, tz::TimeZone};
+
+use self::{calendar::later, openings::View};
+pub use self::{
+    definition::{Freeze, HORIZON, LONGEST_WINDOW, Monthly, Window},
+    openings::{Openings, Span},
 };
-
-use calendar::later;
-use openings::View;
-pub use openings::{Openings, Span};
-
-/// How far openings are searched for, and how far apart both ends of one may be before it counts as
-/// having none: a year, so that each clock change is seen, and a month.
-pub const HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
-
-/// The longest window; longer lengths are cut to this.
-pub const LONGEST_WINDOW: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
-/// One day of each month, such as its second Tuesday.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Monthly {
-    /// Which of them, from 1; −1 is the last. Not every month has a fifth.
-    pub which: i8,
-    /// Its day of the week.
-    pub day: Weekday,
-}
-
-/// One recurring window.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// Days it starts on; these or [`Self::monthly`] are not empty. (It may end on the next day, or the next
-    /// week.)
-    pub days: Vec<Weekday>,
-    /// Days of a month that it starts on as well.
-    pub monthly: Vec<Monthly>,
-    /// Clock time it starts at.
-    pub start: Time,
-    /// How long it lasts, elapsed; more than zero, at most [`LONGEST_WINDOW`].
-    pub length: Duration,
-    /// Clock time it ends at, on the same day or the next; [`Self::length`] is that of a day without a clock change
-    /// then.
-    pub end: Option<Time>,
-    /// The zone that days and clock times are meant in.
-    pub zone: TimeZone,
-}
-
-/// Dates on which nothing is disturbed, whatever the windows say.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Freeze {
-    /// First frozen date.
-    pub from: Date,
-    /// Last frozen date, inclusive.
-    pub to: Date,
-    /// The zone the dates are meant in.
-    pub zone: TimeZone,
-    /// Why, for `explain`.
-    pub reason: String,
-}
 
 /// When this node may be disturbed. No windows at all means: at any time that is not frozen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -147,7 +98,7 @@ impl Schedule {
     /// between 0 and 1 counts as the nearer of the two, and NaN as 0.
     #[must_use]
     pub fn at(&self, now: Timestamp, place: f64) -> Opening {
-        let view = View::new(self, now);
+        let view = View::new(&self.windows, &self.freezes, now);
         let next = |from| view.openings(from).find_map(|span| self.first_moment(span, place));
         if let Some(reason) = view.frozen(now) {
             return Opening::Frozen { reason, next: next(now) };
@@ -170,7 +121,7 @@ impl Schedule {
     /// the question asked before a reboot that belongs to a cycle already begun.
     #[must_use]
     pub fn contains(&self, now: Timestamp) -> bool {
-        let view = View::new(self, now);
+        let view = View::new(&self.windows, &self.freezes, now);
         view.frozen(now).is_none() && view.covered(now)
     }
 
@@ -178,7 +129,7 @@ impl Schedule {
     /// overlapping and adjoining windows are one, and a freeze cuts.
     #[must_use]
     pub fn openings(&self, now: Timestamp) -> Openings<'_> {
-        let view = View::new(self, now);
+        let view = View::new(&self.windows, &self.freezes, now);
         let current = if view.frozen(now).is_none() { view.containing(now) } else { None };
         Openings::new(view, current, now)
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{
-    HORIZON, Schedule,
     calendar::{Occurrence, earlier, later},
+    definition::{Freeze, HORIZON, Window},
 };
 
 /// A time during which the node may be disturbed: as long as possible, end exclusive.
@@ -29,20 +29,19 @@ impl Span {
 
 /// A schedule seen from one instant: freezes resolved, the search bounded.
 pub(super) struct View<'a> {
-    schedule: &'a Schedule,
+    windows: &'a [Window],
     freezes: Vec<(Occurrence, &'a str)>,
     until: Timestamp,
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(schedule: &'a Schedule, now: Timestamp) -> Self {
-        let freezes = schedule
-            .freezes
+    pub(super) fn new(windows: &'a [Window], freezes: &'a [Freeze], now: Timestamp) -> Self {
+        let freezes = freezes
             .iter()
             .map(|freeze| (freeze.occurrence(), freeze.reason.as_str()))
             .filter(|(frozen, _)| frozen.opens < frozen.closes)
             .collect();
-        Self { schedule, freezes, until: later(now, HORIZON) }
+        Self { windows, freezes, until: later(now, HORIZON) }
     }
 
     /// Why `instant` is frozen, if it is: the reason of the first such freeze listed.
@@ -52,7 +51,7 @@ impl<'a> View<'a> {
 
     /// Whether a window contains `instant`, whatever the freezes say.
     pub(super) fn covered(&self, instant: Timestamp) -> bool {
-        let windows = &self.schedule.windows;
+        let windows = self.windows;
         windows.is_empty() || windows.iter().any(|window| window.contains(instant))
     }
 
@@ -76,7 +75,7 @@ impl<'a> View<'a> {
             } else if self.covered(at) {
                 return Some(Span { opens: Some(at), closes: self.end(at) });
             } else {
-                let windows = self.schedule.windows.iter();
+                let windows = self.windows.iter();
                 at = windows.filter_map(|window| window.opens_after(at)).min()?;
             }
         }
@@ -105,7 +104,6 @@ impl<'a> View<'a> {
         let mut start = instant;
         loop {
             let further = self
-                .schedule
                 .windows
                 .iter()
                 .flat_map(|window| window.around(start))
@@ -115,7 +113,7 @@ impl<'a> View<'a> {
             match further {
                 Some(opens) if opens <= limit => return None,
                 Some(opens) => start = opens,
-                None if self.schedule.windows.is_empty() => return None,
+                None if self.windows.is_empty() => return None,
                 None => return Some(start),
             }
         }
@@ -126,7 +124,6 @@ impl<'a> View<'a> {
         let mut end = instant;
         loop {
             let further = self
-                .schedule
                 .windows
                 .iter()
                 .flat_map(|window| window.around(end))
@@ -136,7 +133,7 @@ impl<'a> View<'a> {
             match further {
                 Some(closes) if closes >= limit => return None,
                 Some(closes) => end = closes,
-                None if self.schedule.windows.is_empty() => return None,
+                None if self.windows.is_empty() => return None,
                 None => return Some(end),
             }
         }
@@ -149,7 +146,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// What [`Schedule::openings`] returns.
+/// What [`super::Schedule::openings`] returns.
 pub struct Openings<'a> {
     view: View<'a>,
     current: Option<Span>,

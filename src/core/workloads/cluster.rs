@@ -4,12 +4,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    outlook::{Boot, Comes},
+    boot::{Boot, Comes},
     owner::{Owner, Starter},
-    record::{Record, any_matches},
+    record::Record,
     restore_policy::Restore,
     unit::Unit,
 };
+use crate::core::glob::any_matches;
 
 /// What kind of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

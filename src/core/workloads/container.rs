@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{order::Compose, owner::Starter, restore_policy::RestorePolicy, unit::FRESH};
+use super::{owner::Starter, restore_policy::RestorePolicy, unit::FRESH};
 
 /// A container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -183,6 +183,66 @@ pub(crate) mod testing {
             lacks: None,
             ports: Vec::new(),
         }
+    }
+}
+
+/// A container's place in a project of Compose, as its labels say it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compose {
+    /// The project.
+    pub project: String,
+    /// The service in it; several containers may be of one.
+    pub service: String,
+    /// The services that come before it.
+    pub depends_on: Vec<Dependency>,
+    /// Its labels do not say which: Compose 1 and podman-compose.
+    #[serde(default)]
+    pub unlabelled: bool,
+}
+
+/// One service that comes before another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dependency {
+    /// Its name.
+    pub service: String,
+    /// How far it must have come.
+    pub until: Until,
+}
+
+/// How far a container must have come before another is started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Until {
+    /// `service_completed_successfully`: it has done its work, so it was not running.
+    Completed,
+    /// `service_started`
+    Started,
+    /// `service_healthy`
+    Healthy,
+}
+
+impl Compose {
+    /// Reads the label `com.docker.compose.depends_on`, where there is one:
+    /// `db:service_healthy:false,cache:…`.
+    #[must_use]
+    pub fn new(project: &str, service: &str, depends_on: Option<&str>) -> Self {
+        let unlabelled = depends_on.is_none();
+        let parts = depends_on
+            .unwrap_or_default()
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty());
+        let depends_on = parts.map(|part| {
+            let (service, rest) = part.split_once(':').unwrap_or((part, ""));
+            let until = match rest.split(':').next().unwrap_or_default() {
+                "service_healthy" => Until::Healthy,
+                "service_completed_successfully" => Until::Completed,
+                _ => Until::Started,
+            };
+            Dependency { service: service.to_owned(), until }
+        });
+        let depends_on = depends_on.collect();
+        Self { project: project.to_owned(), service: service.to_owned(), depends_on, unlabelled }
     }
 }
 

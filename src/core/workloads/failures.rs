@@ -3,7 +3,7 @@
 use super::{
     record::{Record, Unit},
     restore_policy::Restore,
-    workload_state::{Observed, loops},
+    workload_state::Observed,
 };
 
 impl Observed {
@@ -38,15 +38,6 @@ impl Observed {
                 || is_timed_job(u)
         };
         self.units.values().filter(move |u| u.failing() && !known(u))
-    }
-}
-
-/// The sentence for a unit that fails.
-pub(crate) fn fails(unit: &Unit) -> String {
-    if unit.between_restarts() {
-        loops(unit)
-    } else {
-        format!("{} is failed ({})", unit.name, unit.result)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use jiff::Timestamp;
 
 use super::{
-    outlook::Boot,
+    boot::Boot,
     owner::Starter,
     record::{Engine, Record, RecordedContainer, RecordedUnit, Stopped, Unit, Units},
     workload_state::Containers,

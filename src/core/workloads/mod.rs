@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod awaited;
+pub mod boot;
 pub mod check;
 pub mod cluster;
 pub mod container;

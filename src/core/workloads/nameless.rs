@@ -4,43 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    record::{Container, Record, RecordedContainer, Unit},
+    record::{Container, Record, RecordedContainer},
     workload_state::Containers,
-    wrapped::{self, Named},
+    wrapped::{Named, is_made_up},
 };
-
-/// Whether its engine has made the name up: `brave_bohr`, or with a digit where that was taken.
-#[must_use]
-pub fn is_made_up(name: &str) -> bool {
-    let word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
-    let name = name.strip_suffix(|letter: char| letter.is_ascii_digit()).unwrap_or(name);
-    name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
-}
-
-/// Containers that a unit makes anew at each start without naming them (`docker run IMAGE`), with that unit:
-/// for each command the one that was started at the same time.
-#[must_use]
-pub fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
-    let mut found = BTreeMap::new();
-    for unit in units {
-        for (engine, command) in unit.starts.iter().filter_map(|c| wrapped::makes_nameless(c)) {
-            let its = running.iter().filter(|container| {
-                container.engine == engine
-                    && container.unit.is_none()
-                    && is_made_up(&container.name)
-                    && wrapped::uses(command, &container.image)
-                    && !found.contains_key(&(engine, container.name.clone()))
-            });
-            let apart = |container: &&&Container| {
-                container.started.zip(unit.since).map(|(a, b)| a.duration_since(b).abs())
-            };
-            if let Some(container) = its.min_by_key(apart) {
-                found.insert((engine, container.name.clone()), unit.name.clone());
-            }
-        }
-    }
-    found
-}
 
 /// Those of the record that do not run, and in whose place others run that were made since: by the same
 /// image and command, and not named either. With the name of each successor.
@@ -80,6 +47,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
+    use crate::core::workloads::record::Unit;
     use crate::core::workloads::{
         container::testing::running,
         record::Units,

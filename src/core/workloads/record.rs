@@ -6,18 +6,18 @@ use std::{collections::BTreeMap, fmt};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use super::{
-    container::{Container, Engine, Health, Policy},
-    unit::{Unit, Units},
-};
 use super::{
-    nameless,
-    order::Compose,
+    container::Compose,
     owner::Starter,
     restless::is_restless,
     restore_policy::Restore,
     wrapped::{self, Named},
 };
+pub use super::{
+    container::{Container, Engine, Health, Policy},
+    unit::{Unit, Units},
+};
+use crate::core::glob::any_matches;
 
 /// Format of the stored record.
 pub const SCHEMA: u32 = 1;
@@ -161,7 +161,7 @@ impl Record {
             .chain(running.iter().flat_map(|c| &c.restore_policy.doubts))
             .cloned()
             .collect();
-        let nameless = nameless::made_by(&kept, &running);
+        let nameless = wrapped::made_by(&kept, &running);
         let mut owners = owners(&kept);
         owners.extend(nameless.clone());
         let owner = |c: &Container| {
@@ -382,20 +382,6 @@ impl fmt::Display for RecordedContainer {
     }
 }
 
-/// Whether `name` matches one of `globs` (`*` stands for any text).
-#[must_use]
-pub fn any_matches(globs: &[String], name: &str) -> bool {
-    globs.iter().any(|glob| matches(glob, name))
-}
-
-/// Whether `name` matches `glob` (`*` stands for any text).
-#[must_use]
-pub fn matches(glob: &str, name: &str) -> bool {
-    let Some((head, rest)) = glob.split_once('*') else { return glob == name };
-    let Some(tail) = name.strip_prefix(head) else { return false };
-    (0..=tail.len()).filter(|i| tail.is_char_boundary(*i)).any(|i| matches(rest, &tail[i..]))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -563,22 +549,5 @@ mod tests {
             .without(&words(&["scratch*"]));
         assert_eq!(record.units.len(), 1);
         assert_eq!(record.containers.len(), 1);
-    }
-
-    #[test]
-    fn a_star_stands_for_any_text() {
-        for (glob, name, expected) in [
-            ("web.service", "web.service", true),
-            ("web.service", "web-service", false),
-            ("web*.service", "web.service", true),
-            ("web*.service", "web-2.service", true),
-            ("web*.service", "web-2.socket", false),
-            ("*", "", true),
-            ("*a*b", "xaybzb", true),
-            ("a*b", "ab c", false),
-            ("*é", "café", true),
-        ] {
-            assert_eq!(matches(glob, name), expected, "{glob} {name}");
-        }
     }
 }

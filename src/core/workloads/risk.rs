@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::{
-    outlook::Boot,
+    boot::Boot,
     record::{Container, Unit, Units},
 };
 

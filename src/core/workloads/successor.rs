@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    nameless::is_made_up,
     record::{Container, Record, RecordedContainer},
     workload_state::Containers,
-    wrapped::Named,
+    wrapped::{Named, is_made_up},
 };
 
 /// Those of the record that do not run, each with the name of one that runs in its place.
@@ -83,7 +82,10 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{container::testing::running, order::Compose, record::Units};
+    use crate::core::workloads::{
+        container::{Compose, testing::running},
+        record::Units,
+    };
 
     fn made(name: &str, image: &str, second: i64) -> Container {
         let created = Timestamp::from_second(second).ok();

@@ -7,7 +7,6 @@ use jiff::Timestamp;
 pub use super::restless::{Restarts, restarted};
 use super::{
     ends::End,
-    failures::fails,
     owner::Starter,
     record::{
         Container, Engine, Health, Policy, Record, RecordedContainer, RecordedUnit, Unit, Units,
@@ -290,6 +289,15 @@ fn complaint(standing: WorkloadState) -> Option<String> {
 pub(crate) fn loops(now: &Unit) -> String {
     let Unit { name, restarts, result, .. } = now;
     format!("{name} waits to be restarted ({result}, restarted {restarts} times by now)")
+}
+
+/// The sentence for a unit that fails.
+pub(crate) fn fails(unit: &Unit) -> String {
+    if unit.between_restarts() {
+        loops(unit)
+    } else {
+        format!("{} is failed ({})", unit.name, unit.result)
+    }
 }
 
 #[cfg(test)]

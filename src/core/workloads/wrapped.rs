@@ -1,7 +1,12 @@
 //! Units that run a container by its engine's command line: which, as their commands say it.
 
-use super::container::Engine;
-use crate::core::container_images::pull::is_same;
+use std::collections::BTreeMap;
+
+use super::{
+    container::Engine,
+    record::{Container, Unit},
+};
+use crate::core::container_images::name::is_same;
 
 /// A container by its engine and name.
 pub type Named = (Engine, String);
@@ -134,6 +139,39 @@ fn named(words: &[String]) -> Option<String> {
             word.strip_prefix("--name=").map(str::to_owned)
         }
     })
+}
+
+/// Whether its engine has made the name up: `brave_bohr`, or with a digit where that was taken.
+#[must_use]
+pub fn is_made_up(name: &str) -> bool {
+    let word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
+    let name = name.strip_suffix(|letter: char| letter.is_ascii_digit()).unwrap_or(name);
+    name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
+}
+
+/// Containers that a unit makes anew at each start without naming them (`docker run IMAGE`), with that unit:
+/// for each command the one that was started at the same time.
+#[must_use]
+pub fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
+    let mut found = BTreeMap::new();
+    for unit in units {
+        for (engine, command) in unit.starts.iter().filter_map(|c| makes_nameless(c)) {
+            let its = running.iter().filter(|container| {
+                container.engine == engine
+                    && container.unit.is_none()
+                    && is_made_up(&container.name)
+                    && uses(command, &container.image)
+                    && !found.contains_key(&(engine, container.name.clone()))
+            });
+            let apart = |container: &&&Container| {
+                container.started.zip(unit.since).map(|(a, b)| a.duration_since(b).abs())
+            };
+            if let Some(container) = its.min_by_key(apart) {
+                found.insert((engine, container.name.clone()), unit.name.clone());
+            }
+        }
+    }
+    found
 }
 
 #[cfg(test)]

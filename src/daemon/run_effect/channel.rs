@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::{Context, QUICK, parse, within};
+use super::context::Context;
 use crate::{
     adapters::channel::{
         bring,
@@ -26,7 +26,10 @@ use crate::{
         cycle::event::Again,
         packages::plan::SystemImage,
     },
-    daemon::driver::Input,
+    daemon::{
+        calls::{QUICK, parse, within},
+        input::Input,
+    },
     dbus::executor::ExecutorProxy,
     observe::logging::chain,
 };

@@ -2,9 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Context, parse, within};
+use super::context::Context;
 use crate::{
-    core::container_images::pull::Report, daemon::driver::Input, dbus::executor::ExecutorProxy,
+    core::container_images::pull::Report,
+    daemon::{
+        calls::{parse, within},
+        input::Input,
+    },
+    dbus::executor::ExecutorProxy,
 };
 
 /// Deadline of pulling all images (a slow registry).

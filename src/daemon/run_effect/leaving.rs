@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use tracing::{info, warn};
 
-use super::{Answer, Context, QUICK, READY, flushed, is_unknown, parse, said, still_held, within};
+use super::context::{Answer, Context, READY, flushed, still_held};
 use crate::{
     adapters::{alerts, lock::SlotStore, node, power, systemd::Systemd},
     config::settings::{Battery, Blockers, Users},
@@ -19,6 +19,7 @@ use crate::{
         packages::plan::PlanId,
         workloads::health::{Awaited, Evidence},
     },
+    daemon::calls::{QUICK, is_unknown, parse, said, within},
     dbus::executor::{ExecutorProxy, RebootReport},
     observe::logging::chain,
 };

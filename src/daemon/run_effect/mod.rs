@@ -2,23 +2,21 @@
 
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
-use serde::de::DeserializeOwned;
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
     task::{AbortHandle, JoinHandle},
 };
 use tracing::warn;
 
-mod channel;
-mod images;
-mod leaving;
-mod packages;
-mod staging;
-
+use self::{
+    context::{Answer, Context, flushed},
+    packages::evidence,
+};
 use super::{
+    calls::{QUICK, is_unknown, parse, said, within},
     canary::{self, Told},
-    driver::Input,
     hooks,
+    input::Input,
     omaha::Omaha,
     publisher::Publisher,
 };
@@ -26,10 +24,9 @@ use crate::{
     adapters::{
         clock,
         lock::{SlotStore, StoreError},
-        network, node,
-        systemd::Systemd,
+        node,
     },
-    config::settings::{Canary, Channel, Download, Metered, Settings},
+    config::settings::Settings,
     core::{
         cycle::{
             effect::{Effect, EffectId},
@@ -40,36 +37,29 @@ use crate::{
         },
         lock::{
             change::{AdminOp, Change},
-            semaphore::{Halt, Holder, Views},
+            semaphore::{Halt, Holder},
         },
         packages::plan::PlanId,
         reboot::stale::Report,
         workloads::health::HealthReport,
     },
-    dbus::{
-        error::reply,
-        executor::{ApplyReport, CheckReport, Cycle, ExecutorProxy, UndoReport},
-    },
+    dbus::executor::{ApplyReport, CheckReport, ExecutorProxy, UndoReport},
     observe::logging::chain,
 };
 
+mod channel;
+mod context;
+mod images;
+mod leaving;
+mod packages;
+mod staging;
+
 /// Deadline of a look at the node's health: the admin's checks take five minutes at most.
 const HEALTH: Duration = Duration::from_secs(600);
-/// Deadline of the quick verbs.
-const QUICK: Duration = Duration::from_secs(120);
-/// Deadline of verifying a stage and asking for a reboot (a whole point release on a slow disk).
-const READY: Duration = Duration::from_secs(600);
 /// Deadline of a check (a slow mirror, all lists new).
 const CHECK: Duration = Duration::from_secs(1800);
 /// Deadline of restarting services.
 const RESTART: Duration = Duration::from_secs(900);
-/// Deadline of a staging (a slow mirror, a whole point release).
-const STAGE: Duration = Duration::from_secs(6 * 3600);
-
-/// Between two looks at how far work has come.
-const LOOK: Duration = Duration::from_secs(1);
-/// Between two tries to learn whether a member of etcd runs on this node.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
 
 /// Runs effects.
 #[derive(Debug)]
@@ -87,33 +77,6 @@ pub struct Runner {
     pulling: Arc<Mutex<()>>,
     acquire: Option<JoinHandle<()>>,
     running: BTreeMap<&'static str, AbortHandle>,
-}
-
-/// What every effect may use.
-struct Context {
-    bus: zbus::Connection,
-    inputs: UnboundedSender<Input>,
-    publisher: Publisher,
-    store: Arc<SlotStore>,
-    node: String,
-    name: String,
-    nonce: String,
-    canary: Canary,
-    channel: Option<Channel>,
-    download: Download,
-    state_dir: PathBuf,
-    told: Told,
-    omaha: Omaha,
-    /// Whether images are to be pulled.
-    pull: bool,
-    /// Held while they are.
-    pulling: Arc<Mutex<()>>,
-    /// What hooks are told.
-    cycle: Cycle,
-    /// The groups this node is in.
-    groups: Vec<String>,
-    /// Every group this node may hold a slot of.
-    lock_groups: Vec<String>,
 }
 
 impl Runner {
@@ -291,97 +254,6 @@ impl Runner {
     }
 }
 
-type Answer = Result<Outcome, String>;
-
-impl Context {
-    /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
-    /// carries one. While that cannot be told it does not queue; `seen` hears why.
-    async fn turn_groups(&self, seen: &impl Fn(Result<Views, StoreError>)) -> Vec<String> {
-        loop {
-            let here = match node::addresses() {
-                Ok(addresses) => self.store.member_here(&addresses).await,
-                Err(error) => Err(chain(&error)),
-            };
-            match here {
-                Ok(true) => return self.lock_groups.clone(),
-                Ok(false) => return self.groups.clone(),
-                Err(what) => seen(Err(StoreError::Unreachable { what })),
-            }
-            tokio::time::sleep(ASK_AGAIN).await;
-        }
-    }
-
-    /// Where this node is a canary.
-    async fn tell_followers(&self) {
-        if self.canary.publish {
-            let systemd = Systemd::new(self.bus.clone());
-            let who = (self.node.as_str(), self.name.as_str());
-            let losses = self.publisher.losses();
-            self.told.tell(&self.store, &systemd, &self.groups, who, losses).await;
-        }
-    }
-
-    /// What uses old files is shown; nothing is decided by it here.
-    fn show(&self, stale: Option<Report>) {
-        if let Some(report) = stale {
-            let _ = self.inputs.send(Input::Stale(report));
-        }
-    }
-
-    /// Does work on a plan, while people can see how far it has come. What cannot be seen is left out.
-    async fn watched<T>(
-        &self,
-        executor: &ExecutorProxy<'_>,
-        plan: &PlanId,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let watch = async {
-            loop {
-                tokio::time::sleep(LOOK).await;
-                let said = executor.progress(plan.as_str()).await.unwrap_or_default();
-                if let Ok(progress) = serde_json::from_str(&said) {
-                    let _ = self.inputs.send(Input::Progress(progress));
-                }
-            }
-        };
-        let done = tokio::select! {
-            done = work => done,
-            never = watch => never,
-        };
-        let _ = self.inputs.send(Input::Progress(None));
-        done
-    }
-
-    /// Has the hooks of a point run; answers with why one of them says no.
-    async fn hooks(&self, point: Point) -> Result<Option<String>, String> {
-        hooks::run(&self.executor().await?, point, &self.cycle).await
-    }
-
-    /// Hooks may tell people, or collect what they find. Nothing depends on them.
-    async fn tell_of_failure(&self) {
-        if let Err(why) = self.hooks(Point::OnFailure).await {
-            warn!("the hooks for a failure are not run: {why}");
-        }
-    }
-
-    /// Why nothing is to be fetched now, if the connection says so.
-    async fn metered(&self) -> Option<String> {
-        if self.download.on_metered == Metered::Go {
-            return None;
-        }
-        let said = match network::is_metered(&self.bus).await {
-            Ok(false) => return None,
-            Ok(true) => "the connection is metered".to_owned(),
-            Err(why) => format!("whether the connection is metered cannot be told: {why}"),
-        };
-        Some(format!("{said} (download.on_metered is \"wait\")"))
-    }
-
-    async fn executor(&self) -> Result<ExecutorProxy<'static>, String> {
-        ExecutorProxy::new(&self.bus).await.map_err(|error| chain(&error))
-    }
-}
-
 async fn check(context: Context) -> Answer {
     if let Err(why) = context.packages().await {
         warn!("what is not finished in the packages cannot be told: {why}");
@@ -423,19 +295,6 @@ async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
     }
     let left = context.store.leave(&context.lock_groups, &context.node, &context.nonce).await;
     left.map(|token| Outcome::LeftQueue { held: token.is_some() }).map_err(|error| chain(&error))
-}
-
-/// An admin may have taken the slot away. A store that cannot be asked changes nothing: what it
-/// granted outlives its own absence. FleetLock has no way to ask.
-async fn still_held(context: &Context) -> Result<(), String> {
-    if matches!(*context.store, SlotStore::FleetLock(_)) {
-        return Ok(());
-    }
-    match context.store.held(&context.groups, &context.node, &context.nonce).await {
-        Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
-        Ok(None) => Err("the slot was taken away (rebootctl unlock)".to_owned()),
-        Err(error) => Err(chain(&error)),
-    }
 }
 
 async fn record(context: Context) -> Answer {
@@ -483,11 +342,6 @@ async fn undo(context: Context, plan: PlanId) -> Answer {
         UndoReport::Impossible { reason } => Outcome::UndoImpossible(reason),
         UndoReport::Failed { reason } => Outcome::UndoFailed(reason),
     })
-}
-
-async fn evidence(context: Context) -> Answer {
-    let answer = within(QUICK, context.executor().await?.reboot_evidence()).await?;
-    Ok(Outcome::EvidenceRead(parse(&answer)?))
 }
 
 /// What an update without a reboot has left running on old files first: what does not come up again
@@ -568,35 +422,4 @@ async fn publish_halt(context: Context, halt: Halt) -> Answer {
     }
     context.tell_of_failure().await;
     halted
-}
-
-async fn flushed(publisher: &Publisher) -> Result<(), String> {
-    tokio::time::timeout(Duration::from_secs(15), publisher.flushed())
-        .await
-        .map_err(|_| "this node's record could not be published in the lock store".to_owned())
-}
-
-async fn within<T>(
-    limit: Duration,
-    call: impl Future<Output = zbus::Result<T>>,
-) -> Result<T, String> {
-    match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map_err(|error| said(&error)),
-        Err(_) => Err(format!("the executor did not answer within {} s", limit.as_secs())),
-    }
-}
-
-/// The executor does not know what it was asked: it is one from before an upgrade, and still there.
-pub(super) fn is_unknown(error: &zbus::Error) -> bool {
-    matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownMethod"))
-}
-
-/// What an error reply says; its own text is enough.
-pub(super) fn said(error: &zbus::Error) -> String {
-    reply(error).map_or_else(|| chain(error), |(_, text)| text)
-}
-
-pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_json::from_str(text)
-        .map_err(|error| format!("the executor's answer is not understood: {error}"))
 }

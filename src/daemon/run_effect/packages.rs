@@ -2,8 +2,17 @@
 
 use std::time::Duration;
 
-use super::{Answer, Context, Input, QUICK, evidence, is_unknown, parse, said};
-use crate::core::{cycle::event::Event, packages::unfinished::Unfinished};
+use super::{
+    Input,
+    context::{Answer, Context},
+};
+use crate::{
+    core::{
+        cycle::event::{Event, Outcome},
+        packages::unfinished::Unfinished,
+    },
+    daemon::calls::{QUICK, is_unknown, parse, said, within},
+};
 
 /// After so long without a call the executor has left.
 const LEAVES: Duration = Duration::from_secs(35);
@@ -36,4 +45,9 @@ impl Context {
         let answer = tokio::time::timeout(QUICK, executor.unfinished()).await;
         answer.map_err(|_| format!("the executor did not answer within {} s", QUICK.as_secs()))
     }
+}
+
+pub(super) async fn evidence(context: Context) -> Answer {
+    let answer = within(QUICK, context.executor().await?.reboot_evidence()).await?;
+    Ok(Outcome::EvidenceRead(parse(&answer)?))
 }

@@ -5,7 +5,10 @@ use std::{io, os::fd::OwnedFd, time::Duration};
 
 use tracing::info;
 
-use super::{Answer, Context, STAGE, channel, parse, within};
+use super::{
+    channel,
+    context::{Answer, Context},
+};
 use crate::{
     adapters::{
         channel::pieces::{self, PiecesError},
@@ -18,6 +21,7 @@ use crate::{
         },
         packages::plan::{PlanId, SystemImage},
     },
+    daemon::calls::{parse, within},
     dbus::executor::{ExecutorProxy, Lacks},
     observe::logging::chain,
 };
@@ -82,3 +86,6 @@ async fn bring(
         (Err(error), Ok(())) => Err(chain(&error)),
     }
 }
+
+/// Deadline of a staging (a slow mirror, a whole point release).
+pub(super) const STAGE: Duration = Duration::from_secs(6 * 3600);

@@ -3,47 +3,30 @@
 //! Nothing changes by it but the disk (and what [`recreate`] knows of it): a name stands for the image it stood for before, so that neither a
 //! restart nor a reboot runs another one unasked.
 
-use serde::{Deserialize, Serialize};
-use tracing::{info, warn};
+use tracing::info;
 
-use super::recreate::{self, Around};
+use super::{
+    moving::{KEPT, Moving, SCHEMA, allowed, put_back, put_back_cut_off},
+    recreate::{self, Around},
+};
 use crate::{
     adapters::{
-        containers::{self, Client, ContainerError},
+        containers::{self, Client},
         state_file,
     },
     core::{
         channel::pins::Images,
         container_images::{
-            pull::{Behind, Fate, Image, Named, Owner, Pull, Report, Tag},
+            name::Tag,
+            pull::{Behind, Fate, Image, Named, Owner, Pull, Report},
             recreate::Pulled,
         },
-        workloads::{
-            container::Engine,
-            record::{Record, any_matches},
-        },
+        glob::any_matches,
+        workloads::record::Record,
     },
-    executor::{Context, Rules, WorkloadError, workloads::record::observe},
+    executor::{context::Context, error::WorkloadError, rules::Rules, workloads::record::observe},
     observe::logging::chain,
 };
-
-/// Format of [`Moving`].
-const SCHEMA: u32 = 1;
-/// The repository that what was pulled is kept in: without a name, the next prune would take it.
-const KEPT: &str = "localhost/lockkeeper/pulled";
-
-/// A name that a pull moves, written down before it does.
-#[derive(Debug, Serialize, Deserialize)]
-struct Moving {
-    /// [`SCHEMA`].
-    schema: u32,
-    /// Whose.
-    engine: Engine,
-    /// The name.
-    reference: String,
-    /// What it stood for.
-    id: String,
-}
 
 /// Pulls every name of a running container that is a tag and that one of the patterns fits. What cannot be
 /// pulled is part of the answer.
@@ -81,12 +64,6 @@ pub async fn pull(context: &Context, rules: &Rules) -> Result<Report, WorkloadEr
         }
     }
     Ok(report)
-}
-
-/// What names of images may come to stand for here: what the release that is followed says of them.
-pub(crate) fn allowed(context: &Context, rules: &Rules) -> Result<Images, WorkloadError> {
-    let follows = rules.channel.is_some();
-    Ok(if follows { context.channel.recall()?.images() } else { Images::ByTag })
 }
 
 /// A name, and the digest that a release wants it to stand for.
@@ -170,44 +147,4 @@ async fn by_digest(client: &Client, tag: &Tag<'_>, digest: &str) -> Result<Strin
     let kept = tag.kept_as();
     client.tag(&id, &Tag { repository: KEPT, tag: &kept }).await?;
     Ok(id)
-}
-
-/// Has a name stand for `id` again, and keeps what it stood for in between, which is the answer.
-async fn put_back(client: &Client, tag: &Tag<'_>, id: &str) -> Result<String, ContainerError> {
-    let name = format!("{}:{}", tag.repository, tag.tag);
-    let newest = client.image(&name).await?.map_or_else(|| id.to_owned(), |here| here.id);
-    if newest != id {
-        let kept = tag.kept_as();
-        client.tag(&newest, &Tag { repository: KEPT, tag: &kept }).await?;
-        client.tag(id, tag).await?;
-    }
-    Ok(newest)
-}
-
-/// Puts back what a pull that was cut off has moved, before anybody else moves a name.
-///
-/// # Errors
-/// When that cannot be done: then no name may be moved.
-pub(crate) async fn settle(context: &Context) -> Result<(), WorkloadError> {
-    if state_file::read::<Moving>(&context.images, SCHEMA)?.is_none() {
-        return Ok(());
-    }
-    put_back_cut_off(context, &containers::at_work(&context.systemd).await?).await
-}
-
-/// What a pull had moved when it was cut off.
-async fn put_back_cut_off(context: &Context, clients: &[Client]) -> Result<(), WorkloadError> {
-    let Some(moving) = state_file::read::<Moving>(&context.images, SCHEMA)? else {
-        return Ok(());
-    };
-    let client = clients.iter().find(|client| client.engine() == moving.engine);
-    let (Some(client), Some(tag)) = (client, Tag::of(&moving.reference)) else {
-        return Ok(());
-    };
-    if client.image(&moving.id).await?.is_some() {
-        put_back(client, &tag, &moving.id).await?;
-    } else {
-        warn!("{} cannot be put back to {}, which is gone", moving.reference, moving.id);
-    }
-    Ok(state_file::remove(&context.images)?)
 }

@@ -7,7 +7,7 @@ use tracing::info;
 use crate::{
     adapters::{node, systemd::sessions},
     config::duration,
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
 };
 
 /// Writes to every terminal that somebody is logged in on.

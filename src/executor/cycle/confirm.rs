@@ -3,7 +3,8 @@
 use crate::{
     adapters::{
         layout::Layout,
-        packages::{self, PackageError, plans},
+        package_manager,
+        packages::{PackageError, plans},
     },
     core::packages::plan::PlanId,
 };
@@ -17,5 +18,5 @@ pub fn confirm(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     if !layout.plan(id).exists() {
         return Ok(());
     }
-    packages::of(layout)?.clear(id)
+    package_manager::of(layout)?.clear(id)
 }

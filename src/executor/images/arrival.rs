@@ -25,7 +25,7 @@ use crate::{
     },
     dbus::executor::Lacks,
     executor::{
-        Context,
+        context::Context,
         own_unit::{OwnUnit, OwnUnitError},
     },
     observe::logging::chain,

@@ -24,7 +24,7 @@ use crate::{
     },
     dbus::executor::{ApplyReport, RebootReport},
     executor::{
-        WorkloadError,
+        error::WorkloadError,
         own_unit::{OwnUnit, OwnUnitError},
     },
     observe::logging::chain,

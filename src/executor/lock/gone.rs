@@ -13,7 +13,7 @@ use crate::{
         node,
         scripts::{self, End, Found, Order},
     },
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 

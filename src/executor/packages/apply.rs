@@ -7,8 +7,9 @@ use crate::{
     adapters::{
         clock, forgets,
         layout::Layout,
+        package_manager,
         packages::{
-            self, PackageError, faulty,
+            PackageError, faulty,
             plans::{self, Outcome, Way},
             snapshot,
         },
@@ -16,10 +17,11 @@ use crate::{
     core::packages::plan::PlanId,
     dbus::{error::Error, executor::ApplyReport},
     executor::{
-        Context, Rules,
         answer::{done, packages as answered},
         channel,
+        context::Context,
         images::image_plan::{self, ImagePlan},
+        rules::Rules,
     },
     observe::logging::chain,
 };
@@ -79,7 +81,8 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
         _ if refused.is_some() => Ok(refused),
         Some(image) => done(image.against()),
         None if answered(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
-        None => match forgets::sentence(layout).or(answered(packages::of(layout))?.against().await)
+        None => match forgets::sentence(layout)
+            .or(answered(package_manager::of(layout))?.against().await)
         {
             // The package manager itself would say so when the node is drained.
             Some(why) => Ok(Some(why)),
@@ -131,7 +134,7 @@ pub async fn verify_installed(
         let why = "the node still runs on the root that was gone back from, and has to reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
-    packages::of(layout)?.ails(&plan, or_undone).await
+    package_manager::of(layout)?.ails(&plan, or_undone).await
 }
 
 #[cfg(test)]

@@ -18,8 +18,9 @@ use crate::{
     adapters::{
         command::{Command, CommandError},
         layout::Layout,
+        package_manager,
         packages::{
-            self, PackageError,
+            PackageError,
             plans::{self, Outcome, Way},
         },
         state_file::{self, StateFileError},
@@ -31,7 +32,7 @@ use crate::{
     },
     core::packages::plan::PlanId,
     dbus::executor::{ApplyReport, RebootReport},
-    executor::{Context, WorkloadError, reboot::request},
+    executor::{context::Context, error::WorkloadError, reboot::request},
     observe::logging::chain,
 };
 
@@ -166,7 +167,7 @@ async fn readiness(layout: &Layout, id: &PlanId) -> Result<Result<(), String>, P
     if !plans::is_staged(layout, id) {
         return Ok(Err(format!("plan {short} is not staged")));
     }
-    if !packages::of(layout)?.is_good(&plan).await {
+    if !package_manager::of(layout)?.is_good(&plan).await {
         return Ok(Err(format!("the stage of plan {short} is not what it was")));
     }
     Ok(Ok(()))

@@ -6,7 +6,8 @@ use crate::{
     adapters::{
         forgets,
         layout::Layout,
-        packages::{self, PackageError, Resolved, Wanted, plans},
+        package_manager,
+        packages::{PackageError, Resolved, Wanted, plans},
     },
     core::{
         channel::allowed::Allowed,
@@ -14,13 +15,13 @@ use crate::{
     },
     dbus::executor::CheckReport,
     executor::{
-        Rules,
         channel::Following,
         images::{
             arrival::{self, Offered},
             image_plan,
         },
         reboot::evidence,
+        rules::Rules,
     },
     observe::logging::chain,
 };
@@ -59,7 +60,7 @@ pub async fn check(
         choice: rules.choice.clone(),
         stale: None,
         release: None,
-        notes: packages::of(layout)?.notes(),
+        notes: package_manager::of(layout)?.notes(),
     })
 }
 
@@ -72,7 +73,7 @@ async fn resolve(
 ) -> Result<Resolved, PackageError> {
     let wish = wish(rules, verified, following.as_ref().map(|following| following.allowed.clone()))
         .map_err(|said| PackageError::Said { doing: "choosing packages", said })?;
-    let manager = packages::of(layout)?;
+    let manager = package_manager::of(layout)?;
     let nothing = wish.release.as_ref().is_some_and(|allowed| allowed.why_nothing().is_some());
     let Resolved { plan, kept_back } = match manager.check(&wish).await {
         Err(error) if nothing => {

@@ -13,7 +13,10 @@ use crate::{
         packages::{self, faulty},
     },
     core::packages::denied::{Denials, Lift},
-    executor::{Context, WorkloadError, container_images::recreate, images::image_plan::ImagePlan},
+    executor::{
+        container_images::recreate, context::Context, error::WorkloadError,
+        images::image_plan::ImagePlan,
+    },
     observe::logging::chain,
 };
 
@@ -28,7 +31,7 @@ pub fn denied(context: &Context) -> Result<Denials, WorkloadError> {
     let releases = context.channel.recall()?.denials();
     let memory = upgrade::recall(&context.layout)?.unwrap_or_default();
     let upgrades = memory.upgrade().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
-    let (images, own) = (recreate::read(context)?.denied, memory.releases().clone());
+    let (images, own) = (recreate::journal::read(context)?.denied, memory.releases().clone());
     let packages = faulty::recall(&context.layout)?.names().cloned().collect();
     Ok(Denials { releases, images, upgrades, packages, own })
 }
@@ -62,9 +65,9 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
     }
     let turn = timeout(PULLING, context.moving.lock()).await;
     let _turn = turn.map_err(|_| WorkloadError::Pulling)?;
-    let mut journal = recreate::read(context)?;
+    let mut journal = recreate::journal::read(context)?;
     if lift.lift_images(&mut journal) {
-        recreate::write(context, &journal)?;
+        recreate::journal::write(context, &journal)?;
     }
     Ok(())
 }

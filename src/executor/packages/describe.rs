@@ -4,8 +4,9 @@
 use crate::{
     adapters::{
         layout::Layout,
+        package_manager,
         packages::{
-            self, PackageError, plans,
+            PackageError, plans,
             way_back::{Earlier, How},
         },
     },
@@ -16,7 +17,7 @@ use crate::{
 /// What the staging of a plan has found out.
 pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, PackageError> {
     let plan = plans::load(layout, id)?;
-    let manager = packages::of(layout)?;
+    let manager = package_manager::of(layout)?;
     let back = plans::way_back(layout, id)?.filter(|back| back.is_of(&plan));
     // It has one entry for each package, in the plan's order.
     let earlier = |place: usize| back.as_ref().and_then(|back| back.packages.get(place));
@@ -57,7 +58,7 @@ pub async fn changelogs(
     name: &str,
 ) -> Result<Vec<Changelog>, PackageError> {
     let plan = plans::load(layout, id)?;
-    let manager = packages::of(layout)?;
+    let manager = package_manager::of(layout)?;
     let mut found = Vec::new();
     for package in plan.packages.iter().filter(|p| name.is_empty() || p.name == name) {
         let news = manager.news(id, package).await?;

@@ -13,12 +13,13 @@ use crate::{
         image_slots::Place,
         kernel::running_release,
         layout::Layout,
-        packages::{self, PackageError, kernels::Kernels, plans},
+        package_manager,
+        packages::{PackageError, kernels::Kernels, plans},
         systemd::transient,
     },
     config::settings::OldKernels,
     core::packages::plan::PlanId,
-    executor::{Context, Rules},
+    executor::{context::Context, own_unit, rules::Rules},
     observe::logging::chain,
 };
 
@@ -55,7 +56,7 @@ pub async fn after(context: &Context, id: &PlanId) -> Vec<String> {
 
 /// The same, whatever the configuration says.
 pub async fn listed(layout: &Layout, id: &PlanId) -> Result<Vec<String>, PackageError> {
-    packages::of(layout)?.old_kernels(&plans::load(layout, id)?).await
+    package_manager::of(layout)?.old_kernels(&plans::load(layout, id)?).await
 }
 
 /// Old ones go, and nobody waits for that. The node is healthy without it as well, so that a failure is no more
@@ -91,7 +92,7 @@ pub fn confirm(layout: &Layout) -> Result<bool, PackageError> {
 }
 
 async fn begin(bus: &Connection) {
-    let begun = match run::own_program() {
+    let begun = match own_unit::own_program() {
         Ok(program) => {
             transient::start(bus, UNIT, "Remove old kernels", &program, &[VERB]).await.map(|_| ())
         }
@@ -108,7 +109,7 @@ async fn begin(bus: &Connection) {
 /// When they cannot be removed; the next confirmed update tries it again.
 pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError> {
     let held = run::hold_off_signals()?;
-    let removed = packages::of(layout)?.remove_old_kernels(lock_limit).await;
+    let removed = package_manager::of(layout)?.remove_old_kernels(lock_limit).await;
     unfinished::note_own(layout).await;
     drop(held);
     Ok(removed?)
@@ -121,7 +122,7 @@ pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError>
 pub async fn go_on(layout: &Layout, lock_limit: Duration) -> Result<(), PackageError> {
     match Kernels::load(layout)? {
         Some(known) if known.is_cut_off() => {
-            packages::of(layout)?.remove_old_kernels(lock_limit).await
+            package_manager::of(layout)?.remove_old_kernels(lock_limit).await
         }
         _ => Ok(()),
     }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::adapters::{
     layout::Layout,
-    packages,
+    package_manager,
     systemd::transient::{self, TransientError, UnitState},
 };
 
@@ -43,7 +43,7 @@ pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError>
     let held = run::hold_off_signals()?;
     // What is half removed dpkg alone does not finish.
     old_kernels::go_on(layout, lock_limit).await?;
-    packages::of(layout)?.finish(lock_limit).await?;
+    package_manager::of(layout)?.finish(lock_limit).await?;
     unfinished::note_own(layout).await;
     drop(held);
     Ok(())

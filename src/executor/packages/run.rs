@@ -1,9 +1,6 @@
 //! A transaction of a plan, there or back, in a transient unit that outlives this process.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use zbus::Connection;
@@ -12,8 +9,9 @@ use super::unfinished;
 use crate::{
     adapters::{
         layout::Layout,
+        package_manager,
         packages::{
-            self, PackageError,
+            PackageError,
             plans::{self, Outcome, Way},
         },
         systemd::transient::{self, Started, TransientError, UnitState},
@@ -70,13 +68,6 @@ pub fn unit_name(id: &PlanId, way: Way) -> String {
         Way::Back => "undo",
     };
     format!("lockkeeper-{word}-{}.service", id.short())
-}
-
-/// The path this program was started from, also when an upgrade has replaced the file since.
-pub fn own_program() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    let text = path.to_string_lossy();
-    Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
 /// One transaction of one plan, as the executor sees it.
@@ -258,7 +249,7 @@ async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -
         // What is wrong with the way back itself its own transaction says.
         Way::Back => Ok(true),
     };
-    match (may_begin, packages::of(layout)) {
+    match (may_begin, package_manager::of(layout)) {
         (Ok(true), Ok(manager)) => manager.attempt(id, way, lock_limit).await,
         (Ok(false), _) => refused(
             "its way back leads to other versions than it would replace: it is to be staged anew"

@@ -3,6 +3,7 @@
 use crate::{
     adapters::{
         layout::Layout,
+        package_manager,
         packages::{self, PackageError},
     },
     config::settings::{Snapshot, WithoutWayBack},
@@ -16,14 +17,14 @@ pub async fn stage(
     id: &PlanId,
     policy: WithoutWayBack,
 ) -> Result<(), PackageError> {
-    let manager = packages::of(layout)?;
+    let manager = package_manager::of(layout)?;
     packages::stage::stage(manager.as_ref(), layout, id, policy).await
 }
 
 /// Arranges for the snapshot that a staged plan begins with, if one is configured. Where it cannot be
 /// made, or not be gone back to, the plan is not staged.
 pub async fn arrange(layout: &Layout, id: &PlanId, choice: Snapshot) -> Result<(), PackageError> {
-    let manager = packages::of(layout)?;
+    let manager = package_manager::of(layout)?;
     let arranged = manager.arrange(id, choice).await;
     if arranged.is_err() {
         manager.clear(id)?;

@@ -10,17 +10,15 @@ use crate::{
     adapters::{
         clock,
         layout::Layout,
+        package_manager,
         packages::{
-            self, Condition,
+            Condition,
             condition::{Broken, Changed},
         },
         state_file,
     },
-    core::{
-        packages::{plan::hex, unfinished::Unfinished},
-        time::BootId,
-    },
-    executor::{Context, WorkloadError, reboot::evidence},
+    core::{digest::hex, packages::unfinished::Unfinished, time::BootId},
+    executor::{context::Context, error::WorkloadError, reboot::evidence},
     observe::logging::chain,
 };
 
@@ -61,7 +59,7 @@ fn own(layout: &Layout) -> PathBuf {
 /// When it cannot be told.
 pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
     let layout = &context.layout;
-    let condition = packages::condition(layout).await?;
+    let condition = package_manager::condition(layout).await?;
     if condition.at_work.is_some() {
         return begun(context, condition).await;
     }
@@ -75,7 +73,7 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
 /// # Errors
 /// When it cannot be told.
 pub async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
-    let condition = packages::condition(&context.layout).await?;
+    let condition = package_manager::condition(&context.layout).await?;
     Ok(begun(context, condition).await?.against_reboot())
 }
 
@@ -135,7 +133,7 @@ fn by_others(layout: &Layout, changed: &Changed) -> Option<u64> {
 
 /// A transaction of ours has ended: what it has changed nobody has to wait for.
 pub async fn note_own(layout: &Layout) {
-    let noted = match packages::condition(layout).await {
+    let noted = match package_manager::condition(layout).await {
         Ok(Condition { changed: Some(Changed { mark, .. }), .. }) => {
             state_file::write(&own(layout), &Own { schema: SCHEMA, mark })
         }
@@ -149,7 +147,7 @@ pub async fn note_own(layout: &Layout) {
 
 /// Stands for what is installed. `None` while a package is broken.
 async fn installed(layout: &Layout) -> Option<String> {
-    let versions = packages::of(layout).ok()?.installed().await.ok()?;
+    let versions = package_manager::of(layout).ok()?.installed().await.ok()?;
     let mut hash = Sha256::new();
     for (name, version) in versions {
         hash.update(format!("{name}={version}\n"));

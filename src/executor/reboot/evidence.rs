@@ -1,16 +1,13 @@
 //! `RebootEvidence`: does what is installed wait for a reboot, or another root?
 
 use crate::{
-    adapters::{
-        forgets,
-        layout::Layout,
-        packages::{self, snapshot},
-    },
+    adapters::{forgets, layout::Layout, packages::snapshot},
     core::workloads::health::Evidence,
     executor::images::image_plan,
     observe::logging::chain,
 };
 
+use crate::adapters::package_manager;
 pub use crate::core::workloads::health::combine;
 
 /// Asks the system's package manager, and compares the root that is mounted, and the system that runs,
@@ -20,7 +17,7 @@ pub async fn reboot_evidence(layout: &Layout) -> Evidence {
         // After a boot it would ask for the same again, and not know that it has.
         return Evidence::Unknown { why };
     }
-    let packages = match packages::of(layout) {
+    let packages = match package_manager::of(layout) {
         Ok(manager) => manager.reboot_evidence().await,
         Err(error) => Evidence::Unknown { why: chain(&error) },
     };

@@ -13,7 +13,7 @@ use crate::{
         reboot::kexec::{Note, SCHEMA},
         time::BootId,
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
 

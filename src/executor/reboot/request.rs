@@ -8,7 +8,8 @@ use crate::{
     core::reboot::reboot_kind::Way,
     dbus::executor::RebootReport,
     executor::{
-        Context, WorkloadError, images::image_plan, packages::unfinished, workloads::record,
+        context::Context, error::WorkloadError, images::image_plan, packages::unfinished,
+        workloads::record,
     },
     observe::logging::chain,
 };

@@ -16,7 +16,7 @@ use crate::{
         time::BootId,
         workloads::health::Evidence,
     },
-    executor::{Context, WorkloadError, images::image_plan},
+    executor::{context::Context, error::WorkloadError, images::image_plan},
     observe::logging::chain,
 };
 

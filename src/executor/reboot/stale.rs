@@ -15,7 +15,7 @@ use crate::{
         reboot::stale::{AGENT, Facts, Fate, MANAGER, Report, Rules},
         workloads::health::Evidence,
     },
-    executor::{Context, WorkloadError, workloads::record},
+    executor::{context::Context, error::WorkloadError, workloads::record_file},
     observe::logging::chain,
 };
 
@@ -62,7 +62,7 @@ pub fn evidence(report: &Result<Report, WorkloadError>) -> Evidence {
 /// again is logged, and left to `Verify` to judge. Without an update, or when the node has rebooted
 /// since, nothing is done. Answers with what is left.
 pub async fn restart(context: &Context, plan: &PlanId) -> Result<Report, WorkloadError> {
-    let record = record::load(context)?;
+    let record = record_file::load(context)?;
     let boot = context.systemd.this_boot().await?;
     let same_boot = record.is_some_and(|record| record.boot_id == boot.0);
     let begun = plans::attempts(&context.layout, plan, Way::There)? > 0;

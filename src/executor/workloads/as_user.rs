@@ -11,14 +11,15 @@ use std::{
 };
 
 use rustix::process::geteuid;
-use serde::{Deserialize, Serialize};
 
-use super::{outlook, record, restore, verify};
+use super::{
+    order::{Answer, Order, Task},
+    outlook, record, restore, verify,
+};
 use crate::{
     adapters::systemd::Systemd,
     config::settings::{Resurrected, Workloads},
-    core::workloads::{cluster::Managers, outlook::Outlook, record::Record, rootless::Judgement},
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
 
@@ -26,64 +27,6 @@ use crate::{
 const LONGEST: u64 = 8 << 20;
 /// A call to the user's manager or bus takes this long at most.
 const ANSWER: Duration = Duration::from_secs(30);
-
-/// What a user's process is to do.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Order {
-    /// What of.
-    pub task: Task,
-    /// `workloads.ignore`
-    pub ignore: Vec<String>,
-    /// `workloads.resurrected` is `stop`.
-    pub stop_resurrected: bool,
-    /// `workloads.start_anyway`
-    pub start_anyway: Vec<String>,
-    /// The machine's cluster managers.
-    pub managers: Managers,
-}
-
-/// One of these.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Task {
-    /// Say what runs.
-    Record,
-    /// Bring what was said to run up to date.
-    Renew {
-        /// What ran.
-        record: Box<Record>,
-        /// The machine is about to reboot.
-        leaving: bool,
-    },
-    /// Start what ran and does not run.
-    Restore {
-        /// What ran.
-        record: Box<Record>,
-        /// How long others are waited for.
-        grace_secs: u64,
-    },
-    /// Say what is wrong.
-    Verify {
-        /// What ran.
-        record: Box<Record>,
-    },
-    /// Say what is to be expected of a reboot.
-    Foresee,
-}
-
-/// What it answers.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    /// What runs.
-    Recorded(Box<Record>),
-    /// What was started.
-    Restored(Vec<String>),
-    /// What is wrong.
-    Judged(Judgement),
-    /// What is to be expected.
-    Foreseen(Box<Outlook>),
-    /// Why there is no answer.
-    Unable(String),
-}
 
 /// A user's process could not do its work.
 #[derive(Debug, thiserror::Error)]

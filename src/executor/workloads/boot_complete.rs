@@ -12,7 +12,7 @@ use crate::{
         check::{Answer, Finding},
         record::Unit,
     },
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 

@@ -6,16 +6,17 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::{look::Seen, neighbours::start_in_place};
+use super::{neighbours::start_in_place, seen::Seen};
 use crate::{
     adapters::{clock, containers::ContainerError},
     core::workloads::{
-        order::{Order, Until},
+        container::Until,
+        order::Order,
         record::{Health, Record, RecordedContainer},
         restore_policy::Restore,
         workload_state::WorkloadState,
     },
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 

@@ -7,7 +7,11 @@ use futures_util::future::join_all;
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::{debug, warn};
 
-use super::{boot_complete, foreign_checks};
+use super::{
+    boot_complete,
+    check::{Check, Program, program_check, unable},
+    foreign_checks,
+};
 use crate::{
     adapters::{
         command::has_network,
@@ -20,7 +24,7 @@ use crate::{
         settings::{BootComplete, Settings},
     },
     core::workloads::check::{self, Answer, Finding},
-    executor::{Context, own_unit::OwnUnit},
+    executor::{context::Context, own_unit::OwnUnit},
     observe::logging::chain,
 };
 
@@ -36,32 +40,6 @@ const FORESEEN: Duration = Duration::from_secs(15);
 pub const ASK: &str = "ask";
 /// Beyond a probe's own limit, for a process to begin and end.
 const STARTING: Duration = Duration::from_secs(5);
-
-/// One check to be made.
-pub(crate) enum Check {
-    /// A program.
-    Program(Program),
-    /// A probe.
-    Probe(Probe),
-    /// Whether boot-complete.target is reached.
-    BootComplete,
-    /// One that cannot be made, and why.
-    Unable(Finding),
-}
-
-/// A program that says by its exit status how the node is.
-pub(crate) struct Program {
-    /// `check 10-disk.sh`
-    pub name: String,
-    /// Whether it counts.
-    pub required: bool,
-    /// `lockkeeper-check-10-disk.sh.service`
-    pub unit: String,
-    /// The whole path, and arguments.
-    pub argv: Vec<String>,
-    /// It may take this long.
-    pub limit: Duration,
-}
 
 /// What all checks say now. One look at a time: each program has one unit.
 pub(crate) async fn look(context: &Context) -> Vec<Finding> {
@@ -121,30 +99,6 @@ fn all(root: &Path) -> Vec<Check> {
         checks.push(Check::BootComplete);
     }
     checks
-}
-
-/// A check by a program; by none, where it may not be executed.
-pub(crate) fn program_check(
-    name: String,
-    required: bool,
-    unit: String,
-    argv: Result<Vec<String>, String>,
-    limit: Duration,
-) -> Check {
-    match argv {
-        Ok(argv) => Check::Program(Program { name, required, unit, argv, limit }),
-        Err(why) => cannot_run(name, required, &why),
-    }
-}
-
-/// A check that may not be executed.
-pub(crate) fn cannot_run(name: String, required: bool, why: &str) -> Check {
-    let text = format!("{name} cannot be run: {why}");
-    unable(name, required, text)
-}
-
-fn unable(name: String, required: bool, text: String) -> Check {
-    Check::Unable(Finding { name, required, answer: Answer::Unable(text) })
 }
 
 async fn make(context: &Context, check: Check, deadline: Instant) -> Finding {

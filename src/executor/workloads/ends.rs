@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use tracing::{info, warn};
 
-use super::look::Seen;
+use super::seen::Seen;
 use crate::{
     adapters::{clock, state_file},
     core::workloads::{
@@ -12,7 +12,7 @@ use crate::{
         record::{Engine, Record, SCHEMA},
         restore_policy::Restore,
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::checks::{Check, cannot_run, program_check};
+use super::check::{Check, cannot_run, program_check};
 use crate::adapters::scripts;
 
 const GREENBOOT: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];

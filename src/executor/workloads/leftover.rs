@@ -8,7 +8,7 @@ use crate::{
         record::{Record, Unit},
         wrapped::{self, Named},
     },
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 

@@ -2,27 +2,21 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::ends;
+use super::{ends, seen::Seen};
 use crate::{
-    adapters::{
-        clock,
-        containers::{self, Client},
+    adapters::{clock, containers},
+    core::{
+        glob::any_matches,
+        workloads::{
+            nameless,
+            record::{Record, RecordedContainer, Units},
+            successor::succeeded,
+            workload_state::Observed,
+        },
     },
-    core::workloads::{
-        nameless,
-        record::{Engine, Record, RecordedContainer, Units, any_matches},
-        successor::succeeded,
-        workload_state::Observed,
-    },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
-
-/// The node as it is now, and a client of each engine that answers.
-pub(crate) struct Seen {
-    pub observed: Observed,
-    pub clients: BTreeMap<Engine, Client>,
-}
 
 /// Looks at what `record` names. An engine that does not answer is part of the picture, not an error.
 pub(crate) async fn look(context: &Context, record: &Record) -> Result<Seen, WorkloadError> {

@@ -10,7 +10,7 @@ use crate::{
         meanwhile::Meanwhile,
         record::{Engine, Record},
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
 };
 
 /// What every package manager writes when it has changed something: dpkg, and rpm in its two places.

@@ -9,12 +9,16 @@ use crate::{
         containers::{self, Found},
         systemd::{Systemd, boot},
     },
-    core::workloads::{
-        outlook::{Boot, Outlook},
-        record::{Container, Record, any_matches},
-        risk,
+    core::{
+        glob::any_matches,
+        workloads::{
+            boot::Boot,
+            outlook::Outlook,
+            record::{Container, Record},
+            risk,
+        },
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
 

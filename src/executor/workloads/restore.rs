@@ -12,19 +12,21 @@ use tracing::{info, warn};
 use super::{
     bring_up::bring_up,
     ends, leftover,
-    look::{Seen, look, look_closely},
-    record, resurrected, users,
+    look::{look, look_closely},
+    record, record_file, resurrected,
+    seen::Seen,
+    users,
 };
 use crate::{
     adapters::{clock, systemd::jobs::Started},
     core::workloads::{
-        nameless::is_made_up,
         record::{Record, RecordedContainer, RecordedUnit, Unit},
         restore_policy::{LONGEST_HEALTH_TIMEOUT, Restore},
         waves::{Wave, waves},
         workload_state::{Observed, WorkloadState},
+        wrapped::is_made_up,
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
 };
 
 /// How often the node is looked at while others bring things back.
@@ -51,7 +53,7 @@ const RELOAD: &str = "daemon-reload";
 /// started. What does not come up is tried [`again`], and left to `Verify` to judge.
 pub async fn restore(context: &Context, grace: Duration) -> Result<Vec<String>, WorkloadError> {
     record::renew(context, false).await;
-    let Some(record) = record::load(context)? else {
+    let Some(record) = record_file::load(context)? else {
         info!("there is no record: nothing to restore");
         return Ok(Vec::new());
     };
@@ -65,7 +67,7 @@ pub async fn again(context: &Context) -> Result<Vec<String>, WorkloadError> {
     if down.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(record) = record::load(context)? else { return Ok(Vec::new()) };
+    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     let record = context.spared(record).await;
     let seen = look_closely(context, &record).await?;
     let seen = with_late_files(context, &record, seen).await?;

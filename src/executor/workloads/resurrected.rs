@@ -6,7 +6,7 @@ use crate::{
     adapters::containers::{self, Client, ContainerError},
     config::settings::Resurrected,
     core::workloads::record::{Engine, Record},
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 

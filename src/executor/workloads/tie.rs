@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use tracing::debug;
 
 use crate::{
-    adapters::packages::{self, PackageError, plans},
+    adapters::{
+        package_manager,
+        packages::{PackageError, plans},
+    },
     core::{packages::plan::PlanId, workloads::tie},
-    executor::Context,
+    executor::context::Context,
     observe::logging::chain,
 };
 
@@ -52,7 +55,7 @@ async fn found(context: &Context, id: &PlanId, missing: &[String]) -> Result<Vec
     let owners = if files.is_empty() {
         BTreeMap::new()
     } else {
-        packages::of(&context.layout).map_err(said)?.owners(&files).await.map_err(said)?
+        package_manager::of(&context.layout).map_err(said)?.owners(&files).await.map_err(said)?
     };
     Ok(tie::ties(missing, &units, &owners, &plan))
 }

@@ -10,19 +10,22 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::as_user::{Answer, Order, Task};
+use super::order::{Answer, Order, Task};
 use crate::{
     adapters::{
         as_user::{self, Asked},
         systemd::{jobs::Started, lingering::Lingering},
     },
     config::settings::Resurrected,
-    core::workloads::{
-        outlook::Outlook,
-        record::{Record, any_matches},
-        rootless::{Judgement, plain, sentences},
+    core::{
+        glob::any_matches,
+        workloads::{
+            outlook::Outlook,
+            record::Record,
+            rootless::{Judgement, plain, sentences},
+        },
     },
-    executor::{Context, WorkloadError, packages::run},
+    executor::{context::Context, error::WorkloadError, own_unit},
     observe::logging::chain,
 };
 
@@ -346,7 +349,7 @@ async fn ask(
         managers: context.managers().await,
     };
     let order = serde_json::to_vec(&order).map_err(|error| chain(&error))?;
-    let program = run::own_program().map_err(|error| chain(&error))?;
+    let program = own_unit::own_program().map_err(|error| chain(&error))?;
     let unit = format!("lockkeeper-user-{}-{word}.service", user.uid);
     let asked = Asked { unit: &unit, program: &program, uid: user.uid, limit };
     let answer = as_user::ask(context.systemd.bus(), &asked, &order).await;

@@ -4,24 +4,27 @@ use std::collections::BTreeSet;
 
 use tracing::warn;
 
-use super::{checks, look::look_closely, record, restore::down, users};
+use super::{checks, look::look_closely, record_file, restore::down, users};
 use crate::{
     adapters::{clock, processes},
-    core::workloads::{
-        check,
-        health::{Awaited, HealthReport},
-        record::{Record, Unit, Units, any_matches},
-        restore_policy::Restore,
-        rootless::Judgement,
-        work,
-        workload_state::{Containers, Observed, Restarts, restarted},
+    core::{
+        glob::any_matches,
+        workloads::{
+            check,
+            health::{Awaited, HealthReport},
+            record::{Record, Unit, Units},
+            restore_policy::Restore,
+            rootless::Judgement,
+            work,
+            workload_state::{Containers, Observed, Restarts, restarted},
+        },
     },
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
 };
 
 /// What is still starting, the users' included, by the record if there is one.
 pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
-    Ok(match record::load(context)? {
+    Ok(match record_file::load(context)? {
         Some(record) => judge_all(context, &context.spared(record).await).await?.awaited,
         None => awaited_in_general(context).await?,
     })
@@ -52,7 +55,7 @@ async fn awaited_in_general(context: &Context) -> Result<Vec<Awaited>, WorkloadE
 /// Compares the node with the record. Without a record nobody can tell a new failure from an old
 /// one: then only what restarts over and over between two calls is seen, and what the admin's checks say.
 pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
-    let record = record::load(context)?;
+    let record = record_file::load(context)?;
     let (mut all, known) = if let Some(record) = record {
         let record = context.spared(record).await;
         (judge_all(context, &record).await?, record.checks)

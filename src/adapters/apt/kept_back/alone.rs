@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::reasons;
 use crate::{
     adapters::{
         apt::{AptError, apt_get, hidden, simulation},
@@ -28,7 +27,7 @@ pub(crate) async fn say_more(
     for place in places.into_iter().take(MOST) {
         let said = ask(layout, &kept[place], hiding).await?;
         if removes_nothing(&kept[place], &said) {
-            kept[place].why = reasons::recommends(&kept[place].name);
+            kept[place].why = recommends(&kept[place].name);
         } else if let Some(why) = why(&kept[place], said, kept, needed) {
             kept[place].why = why;
         }
@@ -60,7 +59,7 @@ async fn ask(layout: &Layout, entry: &KeptBack, hiding: bool) -> Result<Said, Ap
 /// Was it blamed for what another update would have removed?
 fn removes_nothing(entry: &KeptBack, said: &Said) -> bool {
     entry.why.code == "removes"
-        && entry.why.text != reasons::REMOVED
+        && entry.why.text != REMOVED
         && matches!(said, Said::Removes(names) if names.is_empty())
 }
 
@@ -120,6 +119,18 @@ fn because(needs: &[String], others: &[KeptBack]) -> String {
         Some(other) => format!("{cause}; of {}, {}", other.name, other.why.text),
         None => cause.clone(),
     }
+}
+
+/// The sentence about what another update is in the way of.
+pub(crate) const REMOVED: &str = "another update would have it removed";
+
+/// apt-get upgrade does not do without what is recommended anew.
+pub(crate) fn recommends(name: &str) -> Objection {
+    let text = format!(
+        "what it recommends, or what it needs does, cannot be had; `apt-get install {name}` takes it \
+         without that"
+    );
+    Objection::new("unmet", text)
 }
 
 #[cfg(test)]

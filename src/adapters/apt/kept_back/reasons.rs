@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::alone;
+use super::alone::{self, REMOVED, recommends};
 use crate::{
     adapters::{
         apt::{
             AptError,
             installed::{self, Installed},
             pinned, releases,
-            resolve::{Search, Sight, WHOLE, simulate},
+            search::{Search, Sight, WHOLE, simulate},
             simulation::{Install, Simulation},
         },
         deb_version,
@@ -18,9 +18,6 @@ use crate::{
     config::settings::Phased,
     core::packages::choice::{KeptBack, Objection, Rules},
 };
-
-/// The sentence about what another update is in the way of.
-pub(crate) const REMOVED: &str = "another update would have it removed";
 
 /// `name` and architecture.
 type Package = (String, String);
@@ -176,13 +173,4 @@ async fn by_apt(
         left(have, why)
     };
     Ok(have.into_iter().map(entry).collect())
-}
-
-/// apt-get upgrade does not do without what is recommended anew.
-pub(crate) fn recommends(name: &str) -> Objection {
-    let text = format!(
-        "what it recommends, or what it needs does, cannot be had; `apt-get install {name}` takes it \
-         without that"
-    );
-    Objection::new("unmet", text)
 }

@@ -5,17 +5,19 @@
 //! not run yet must not convert data for a version that is about to go.
 
 mod obstacle;
+mod ready;
 mod rounds;
 mod running;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
+pub use self::ready::Ready;
 use super::{
     AptError, apt_get, faults,
     installed::{self, Installed},
-    locks::{self, DailyLock},
+    locks,
     plans::{self, Outcome},
-    removals, repair,
+    repair,
     repository::{self, Repository},
 };
 use crate::{
@@ -26,20 +28,8 @@ use crate::{
             way_back::{Earlier, How, WayBack},
         },
     },
-    core::packages::plan::{PackageChange, Plan, PlanId},
+    core::packages::plan::{Plan, PlanId},
 };
-
-/// A way back that may be gone: everything has been verified, and other package managers wait.
-#[derive(Debug)]
-pub struct Ready {
-    plan: Plan,
-    back: WayBack,
-    earlier: Repository,
-    /// New packages that stay, by name.
-    stays: BTreeSet<String>,
-    log: Log,
-    _lock: DailyLock,
-}
 
 /// Verifies the way back from a plan, waits for other package managers (for `lock_limit` in all),
 /// and makes apt show where it leads, as far as the system's state lets apt say anything.
@@ -127,50 +117,13 @@ async fn mark(
     Ok(mark.output().await.map(|_| ())?)
 }
 
-/// A package that the plan has brought anew, as dpkg has it.
-struct Going<'a> {
-    package: &'a PackageChange,
-    have: &'a Installed,
-    /// With its configuration files.
-    purge: bool,
-}
-
-impl Ready {
-    /// The earlier packages that are not there.
-    fn open(&self, have: &[Installed]) -> Vec<&PackageChange> {
-        self.earlier.packages().iter().filter(|wanted| !installed::is_done(have, wanted)).collect()
-    }
-
-    /// The packages that the plan has removed, and that are not there.
-    fn removed(&self, have: &[Installed]) -> Vec<&PackageChange> {
-        let was = |p: &&&PackageChange| self.back.removed.iter().any(|r| r.name == p.name);
-        self.open(have).iter().filter(was).copied().collect()
-    }
-
-    /// The new packages that are there and go.
-    fn going<'a>(&'a self, have: &'a [Installed]) -> Vec<Going<'a>> {
-        let pairs = self.plan.packages.iter().zip(&self.back.packages);
-        let going = pairs.filter_map(|(package, earlier)| {
-            let How::Remove { purge } = earlier.how else { return None };
-            let have = installed::find(have, package)?;
-            let gone = match have.status.as_str() {
-                "not-installed" => true,
-                "config-files" => !purge,
-                _ => false,
-            };
-            (!gone && !self.stays.contains(&package.name)).then_some(Going { package, have, purge })
-        });
-        going.collect()
-    }
-}
-
 /// What cannot be had and is not as it was.
 fn wanting(plan: &Plan, back: &WayBack, have: &[Installed]) -> Vec<String> {
     let mut wanting = Vec::new();
     let changed = plan.packages.iter().zip(&back.packages);
     let changed = changed.map(|(package, earlier)| (installed::find(have, package), earlier));
     let removed = plan.removes.iter().zip(&back.removed);
-    let removed = removed.map(|(going, earlier)| (removals::there(have, going), earlier));
+    let removed = removed.map(|(going, earlier)| (installed::there(have, going), earlier));
     for (now, Earlier { name, how }) in changed.chain(removed) {
         if let How::Missing { version, why } = how
             && now.is_none_or(|p| p.version != *version)

@@ -1,18 +1,16 @@
 //! What keeps a system from going back, and what was not gone back on.
 
-use super::{
-    Ready,
-    rounds::{downgrade, removes},
-};
+use super::ready::Ready;
 use crate::{
     adapters::{
         apt::{
             AptError, apt_get, durable,
             installed::{self, Installed},
-            removals, repair, resolve,
+            repair,
             simulation::{self, Install, Simulation},
             sources, status,
         },
+        command::Command,
         layout::Layout,
         packages::way_back::How,
     },
@@ -52,7 +50,7 @@ async fn who(
     have: &[Installed],
     status: &str,
 ) -> Result<Vec<String>, AptError> {
-    let exact = ready.open(have).into_iter().map(resolve::exact_name);
+    let exact = ready.open(have).into_iter().map(installed::exact_name);
     let options = ["-s", "-o", status, "install", "--allow-downgrades"];
     let install = apt_get::with_stage(layout, ready.earlier.dir(), "apt-get").args(options);
     let done = install.args(exact).args(removes(ready, have)).finish().await?;
@@ -93,7 +91,7 @@ pub(super) fn surprise(ready: &Ready, have: &[Installed], next: &Simulation) -> 
 
 /// How what apt would do differs from the way back.
 fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<String> {
-    let back = ready.open(have).into_iter().map(resolve::exact_name).collect();
+    let back = ready.open(have).into_iter().map(installed::exact_name).collect();
     let going = ready.going(have);
     let goes: Vec<(&str, &str)> =
         going.iter().map(|going| (going.have.name.as_str(), going.have.arch.as_str())).collect();
@@ -130,7 +128,7 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
         }
     }
     for going in &ready.plan.removes {
-        match removals::there(&have, going) {
+        match installed::there(&have, going) {
             None => left.push(format!("{} is gone", going.name)),
             Some(now) => left.extend(astray(now, Some(&going.version))),
         }
@@ -150,4 +148,18 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
         left.push(format!("apt-get check: {}", sources::complaint(check.said())));
     }
     Ok(left)
+}
+
+/// The one call of apt that goes all the way back.
+pub(super) fn downgrade(layout: &Layout, ready: &Ready, have: &[Installed]) -> Command {
+    apt_get::with_stage(layout, ready.earlier.dir(), "apt-get")
+        .args(["upgrade", "--allow-downgrades"])
+        .args(removes(ready, have))
+        .args(ready.removed(have).into_iter().map(installed::exact_name))
+}
+
+/// How apt is told what to remove.
+pub(super) fn removes(ready: &Ready, have: &[Installed]) -> Vec<String> {
+    let going = ready.going(have);
+    going.iter().map(|going| format!("{}:{}-", going.have.name, going.have.arch)).collect()
 }

@@ -2,35 +2,24 @@
 
 use std::time::Duration;
 
-use super::{Ready, obstacle};
+use super::{
+    obstacle::{self, downgrade},
+    ready::Ready,
+};
 use crate::{
     adapters::{
         apt::{
-            AptError, apt_get, hooks,
-            installed::{self, Installed},
+            AptError, apt_get, hooks, installed,
             locks::{self, FrontendLock},
+            program,
             repository::{self, Repository},
-            resolve, scripts, simulation,
+            scripts, simulation,
         },
         command::Command,
         layout::Layout,
     },
     core::packages::plan::PackageChange,
 };
-
-/// The one call of apt that goes all the way back.
-pub(super) fn downgrade(layout: &Layout, ready: &Ready, have: &[Installed]) -> Command {
-    apt_get::with_stage(layout, ready.earlier.dir(), "apt-get")
-        .args(["upgrade", "--allow-downgrades"])
-        .args(removes(ready, have))
-        .args(ready.removed(have).into_iter().map(resolve::exact_name))
-}
-
-/// How apt is told what to remove.
-pub(super) fn removes(ready: &Ready, have: &[Installed]) -> Vec<String> {
-    let going = ready.going(have);
-    going.iter().map(|going| format!("{}:{}-", going.have.name, going.have.arch)).collect()
-}
 
 /// By apt, as far as it goes.
 pub(super) async fn by_apt(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
@@ -165,7 +154,7 @@ async fn incomplete(
             continue;
         }
         let deb = repository::deb_path(ready.earlier.dir(), package);
-        let contents = apt_get::program(layout, "dpkg-deb").arg("--contents").arg(deb);
+        let contents = program::program(layout, "dpkg-deb").arg("--contents").arg(deb);
         let contents = contents.output().await?;
         if paths(&contents).any(|path| layout.at(path).symlink_metadata().is_err()) {
             incomplete.push(package.clone());

@@ -11,7 +11,10 @@
 //! Files are added, and the timestamp is replaced last, so that somebody who reads meanwhile sees the
 //! old channel or the new one.
 
+mod error;
 mod root;
+pub mod signers;
+mod signing;
 mod turn;
 
 use std::{
@@ -22,25 +25,22 @@ use std::{
     time::Duration,
 };
 
-use aws_lc_rs::rand::SystemRandom;
 use jiff::Timestamp;
 use semver::Version;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-use tough::{
-    editor::signed::SignedRole,
-    key_source::KeySource,
-    schema::{KeyHolder, Role, Root, Signed, Snapshot, Targets, Timestamp as Freshness},
+use tough::schema::{KeyHolder, Root, Signed, Snapshot, Targets, Timestamp as Freshness};
+
+pub use self::{error::PublishError, signers::Whose, turn::Turn};
+use self::{
+    error::Result,
+    signers::Keys,
+    signing::{SPEC, metadata, role, sign, stamp, write},
 };
-
-use root::Keys;
-pub use root::Whose;
-pub use turn::Turn;
-
 use super::{
     client::{channel_of, data_name, index_name, listing_name, release_name},
-    keys::{KeyError, KeyFile},
+    keys::KeyFile,
 };
 use crate::{
     adapters::{digest, pieces, state_file},
@@ -50,9 +50,9 @@ use crate::{
             listing::Listing,
             release::{Release, may_be_image},
         },
-        packages::plan::{SystemImage, hex},
+        digest::hex,
+        packages::plan::SystemImage,
     },
-    observe::logging::chain,
 };
 
 /// How long each signature is good for.
@@ -73,51 +73,6 @@ impl Default for Lifetimes {
         Self { root: DAY * 730, release: DAY * 180, online: DAY * 14 }
     }
 }
-
-/// What could not be done; the published channel is as it was.
-#[derive(Debug, thiserror::Error)]
-pub enum PublishError {
-    /// A file.
-    #[error("{path}: {source}")]
-    File {
-        /// Which one.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A key.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// Signing.
-    #[error("{what} could not be signed: {said}")]
-    Sign {
-        /// Which document.
-        what: &'static str,
-        /// Why.
-        said: String,
-    },
-    /// What is published already cannot be read.
-    #[error("{path} is damaged: {said}")]
-    Damaged {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        said: String,
-    },
-    /// What is to be published makes no sense.
-    #[error("{what}: {source}")]
-    Document {
-        /// Which one.
-        what: String,
-        /// Why.
-        source: DocumentError,
-    },
-    /// What was asked for.
-    #[error("{0}")]
-    Refused(String),
-}
-
-type Result<T> = std::result::Result<T, PublishError>;
 
 /// A channel's folder, and what is to be changed in it.
 #[derive(Debug)]
@@ -164,7 +119,7 @@ impl Publisher {
             .collect::<std::result::Result<Vec<_>, _>>()?;
         KeyFile::create(&keys.release())?;
         KeyFile::create(&keys.online())?;
-        let root = root::first(&root_keys, threshold, &keys, now + lifetimes.root)?;
+        let root = signers::first(&root_keys, threshold, &keys, now + lifetimes.root)?;
         let holder = KeyHolder::Root(root.clone());
         let signed = sign("root", root, &holder, &root_keys).await?;
         write(&metadata(folder, "1.root.json"), signed.buffer())?;
@@ -436,26 +391,6 @@ impl Publisher {
     }
 }
 
-/// The version of TUF's specification that `tough` speaks.
-const SPEC: &str = "1.0.0";
-
-async fn sign<T: Role + Serialize>(
-    what: &'static str,
-    role: T,
-    holder: &KeyHolder,
-    files: &[KeyFile],
-) -> Result<SignedRole<T>> {
-    let keys: Vec<Box<dyn KeySource>> =
-        files.iter().map(|file| Box::new(file.clone()) as Box<dyn KeySource>).collect();
-    let signed = SignedRole::new(role, holder, &keys, &SystemRandom::new()).await;
-    signed.map_err(|error| PublishError::Sign { what, said: chain(&error) })
-}
-
-fn role<T: DeserializeOwned>(value: Value) -> Result<T> {
-    serde_json::from_value(value)
-        .map_err(|error| PublishError::Sign { what: "a document", said: error.to_string() })
-}
-
 fn document(what: String, source: DocumentError) -> PublishError {
     PublishError::Document { what, source }
 }
@@ -463,20 +398,6 @@ fn document(what: String, source: DocumentError) -> PublishError {
 fn encode<T: Serialize>(document: &T) -> Vec<u8> {
     // Maps with keys of text, and numbers that were read from JSON: nothing that JSON cannot have.
     serde_json::to_vec_pretty(document).unwrap_or_default()
-}
-
-/// TUF has times to the second.
-fn stamp(at: Timestamp) -> String {
-    Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
-}
-
-fn metadata(folder: &Path, name: &str) -> PathBuf {
-    folder.join("public/metadata").join(name)
-}
-
-fn write(path: &Path, text: &[u8]) -> Result<()> {
-    state_file::replace(path, text, 0o644)
-        .map_err(|source| PublishError::File { path: path.to_owned(), source })
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {

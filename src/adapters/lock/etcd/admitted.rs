@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use etcd_client::{Compare, CompareOp};
 
-use super::{Seen, keys::Keys};
+use super::{keys::Keys, value::Seen};
 use crate::core::lock::semaphore::Slots;
 
 /// The values this process wrote last when it took slots, by group, with their revisions. Only a

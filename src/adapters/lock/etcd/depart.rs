@@ -1,30 +1,25 @@
 //! The end of a claim that polled.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::{sync::PoisonError, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, ResponseHeader, Txn, TxnOp};
 
 use super::{
-    Changed, DOUBTS, EtcdStore, ROUNDS, Seen,
+    Changed, DOUBTS, EtcdStore, ROUNDS,
+    backoff::Backoff,
     client::Call,
-    encode,
     keys::Keys,
+    line,
     look::{self, as_get, semaphore},
-    wait::Backoff,
+    value::{Seen, encode},
 };
 use crate::{
-    adapters::{clock, lock::StoreError},
+    adapters::{clock, lock::error::StoreError},
     core::lock::{
         history::{Entry, What},
         semaphore::Slots,
     },
 };
-
-/// Pollers (group and node) with an admission under way of which nothing is known yet. Without a
-/// ticket, whose end would void it, it could still land after its claimant has departed.
-pub(super) type InDoubt = Mutex<BTreeSet<(String, String)>>;
 
 impl EtcdStore {
     /// See [`crate::adapters::lock::SlotStore::depart`]. First the ticket, so that no poll under way
@@ -70,7 +65,7 @@ impl EtcdStore {
             let answers = answer.op_responses();
             let gets: Vec<_> = answers.iter().filter_map(as_get).collect();
             let [slots, ticket] = gets.as_slice() else { return Err(look::incomplete(group)) };
-            let ticket = ticket.kvs().first().map(|kv| look::ticket(&self.keys, group, kv));
+            let ticket = ticket.kvs().first().map(|kv| line::ticket(&self.keys, group, kv));
             if ticket.is_some_and(|ticket| ticket.nonce == nonce) {
                 self.leave(&[group.to_owned()], node, nonce).await?;
                 continue;

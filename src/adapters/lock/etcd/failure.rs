@@ -9,7 +9,7 @@ use etcd_client::Error;
 use tonic::{Code, Status};
 
 use super::tls;
-use crate::adapters::lock::StoreError;
+use crate::adapters::lock::error::StoreError;
 
 /// A failed call to one endpoint, or to all of them.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::{
     look::as_get,
     watch::{News, Watch},
 };
-use crate::{adapters::lock::StoreError, core::fleet::listed::Store};
+use crate::{adapters::lock::error::StoreError, core::fleet::listed::Store};
 
 /// Keys are read again after this long, whatever the watch says.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);

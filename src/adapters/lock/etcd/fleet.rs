@@ -1,67 +1,20 @@
 //! What nodes tell the fleet about themselves.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-
-use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
-use tokio::time::sleep;
-
-use super::{
-    EtcdStore, PAGE, ROUNDS,
-    client::{Call, Pool},
-    encode,
-    failure::{Failure, Kind},
-    look::as_get,
-    route,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, PoisonError},
 };
+
+use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
+
+use super::{EtcdStore, PAGE, ROUNDS, alive::Life, client::Call, route, value::encode};
 use crate::{
-    adapters::{
-        lock::{NodeRecord, StoreError, parse},
-        node,
-    },
+    adapters::lock::{error::StoreError, node_record::NodeRecord, stored::parse},
     core::{cycle::state::IN_SERVICE, packages::canary::Verified},
 };
 
 /// What canaries have verified is read so many at once: each is a list of all that is installed.
 const PAGE_OF_PACKAGES: i64 = 16;
-/// Pause after a failure to say that we are alive.
-const RETRY: Duration = Duration::from_secs(5);
-
-/// The task that says we are alive; it ends with the last clone of the store.
-#[derive(Debug, Default)]
-pub(super) struct Alive {
-    task: Mutex<Option<(String, JoinHandle<()>)>>,
-    /// Told when what this node has published is gone, or not true any more.
-    forgotten: Arc<Notify>,
-    /// The address of its own that it has published.
-    address: Arc<Mutex<Option<IpAddr>>>,
-}
-
-impl Alive {
-    /// Says it for `node` from now on.
-    fn start(&self, node: &str, task: impl FnOnce() -> JoinHandle<()>) {
-        let mut running = self.task.lock().unwrap_or_else(PoisonError::into_inner);
-        if running.as_ref().is_some_and(|(of, task)| of == node && !task.is_finished()) {
-            return;
-        }
-        if let Some((_, other)) = running.replace((node.to_owned(), task())) {
-            other.abort();
-        }
-    }
-}
-
-impl Drop for Alive {
-    fn drop(&mut self) {
-        let running = self.task.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, task)) = running.take() {
-            task.abort();
-        }
-    }
-}
 
 impl EtcdStore {
     /// See [`crate::adapters::lock::SlotStore::publish`].
@@ -177,60 +130,9 @@ impl EtcdStore {
     }
 }
 
-/// A node that says that it is alive.
-struct Life {
-    pool: Pool,
-    /// The key that says so.
-    alive: String,
-    /// What the node has published.
-    record: String,
-    ttl: Duration,
-    forgotten: Arc<Notify>,
-    address: Arc<Mutex<Option<IpAddr>>>,
-}
-
-impl Life {
-    /// Keeps the key under a lease, for ever.
-    async fn go_on(&self) {
-        loop {
-            if let Err(failure) = self.live().await {
-                tracing::debug!(why = failure.what, "cannot say that this node is alive");
-                if failure.kind != Kind::LeaseGone {
-                    sleep(RETRY).await;
-                }
-            }
-        }
-    }
-
-    /// Until the lease is gone or cannot be renewed. An etcd that was set up anew has no lease of ours, so
-    /// whether it has the record is asked with each new one.
-    async fn live(&self) -> Result<(), Failure> {
-        let lease = self.pool.grant(self.ttl).await?;
-        let put = TxnOp::put(self.alive.as_str(), "", Some(PutOptions::new().with_lease(lease)));
-        let look = TxnOp::get(self.record.as_str(), Some(GetOptions::new().with_count_only()));
-        let answer = self.pool.txn(Call::Write, Txn::new().and_then([put, look])).await?;
-        if answer.op_responses().iter().filter_map(as_get).any(|record| record.count() == 0) {
-            self.forgotten.notify_one();
-        }
-        loop {
-            sleep(self.ttl / 3).await;
-            self.pool.keep_alive(lease).await?;
-            let told = *self.address.lock().unwrap_or_else(PoisonError::into_inner);
-            if told.is_some_and(|told| has_moved(told, &node::addresses().unwrap_or_default())) {
-                self.forgotten.notify_one();
-            }
-        }
-    }
-}
-
-/// Whether a machine with these addresses, if they are known, has lost the one that it `told`.
-fn has_moved(told: IpAddr, own: &[IpAddr]) -> bool {
-    !own.is_empty() && !own.contains(&told)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::adapters::lock::etcd::alive::has_moved;
 
     #[test]
     fn a_machine_has_moved_when_its_address_is_gone() {

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use super::{
     client::Pool,
     failure::{DENIED, Failure, LEARNER, NO_LEADER},
-    members::DEADLINE,
+    place::DEADLINE,
 };
 use crate::core::lock::quorum::{Alarm, Leader, Status};
 

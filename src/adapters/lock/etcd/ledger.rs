@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_client::{KeyValue, PutOptions, TxnOp};
 use tokio::time::Instant;
 
-use super::{client::Pool, encode, failure::Failure};
+use super::{client::Pool, failure::Failure, value::encode};
 use crate::core::lock::history::Entry;
 
 /// What happened longer ago is forgotten.

@@ -3,10 +3,13 @@
 //! etcd keeps keys by name: to order a queue by create revision it reads all of it. A waiter does
 //! that once, when it joins.
 
-use etcd_client::{GetOptions, GetResponse, SortOrder, SortTarget, TxnOp};
+use etcd_client::{GetOptions, GetResponse, KeyValue, SortOrder, SortTarget, TxnOp};
 
-use super::{keys::Keys, look::place};
-use crate::core::lock::turn::{GroupLook, Place};
+use super::keys::{self, Keys};
+use crate::core::lock::{
+    semaphore::Ticket,
+    turn::{GroupLook, Place},
+};
 
 /// It takes a search of the queue to tell who is before us.
 pub(super) struct Unclear;
@@ -76,5 +79,30 @@ impl Line {
             None => Self::Head,
             Some(place) => Self::Behind { node: place.ticket.node.clone(), create: place.create },
         }
+    }
+}
+
+/// A ticket as stored. One that cannot be read still holds its place: it stands under its key's name.
+pub(super) fn ticket(keys: &Keys, group: &str, kv: &KeyValue) -> Ticket {
+    let key = String::from_utf8_lossy(kv.key());
+    let node = keys::node_of(key.strip_prefix(&keys.queue(group)).unwrap_or(&key));
+    let mut ticket = serde_json::from_slice(kv.value()).unwrap_or_else(|_| Ticket {
+        node: node.clone(),
+        name: node.clone(),
+        nonce: String::new(),
+        reason: "(a ticket in a form not known here)".to_owned(),
+        release: None,
+    });
+    ticket.node = node;
+    ticket
+}
+
+/// A ticket with its place in the queue.
+pub(super) fn place(keys: &Keys, group: &str, kv: &KeyValue) -> Place {
+    Place {
+        ticket: ticket(keys, group, kv),
+        create: kv.create_revision(),
+        changed: kv.mod_revision(),
+        lease: kv.lease(),
     }
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use etcd_client::{GetResponse, KeyValue, ResponseHeader, TxnOp, TxnOpResponse, TxnResponse};
 
 use super::{
-    keys::{self, Keys},
-    line::Line,
+    keys::Keys,
+    line::{Line, place},
     watch::Change,
 };
 use crate::{
-    adapters::lock::{StoreError, parse_slots},
+    adapters::lock::{error::StoreError, stored::parse_slots},
     core::lock::{
-        semaphore::{Holder, Slots, Ticket},
-        turn::{GroupLook, Look, Place},
+        semaphore::{Holder, Slots},
+        turn::{GroupLook, Look},
     },
 };
 
@@ -158,36 +158,12 @@ pub(super) fn as_get(answer: &TxnOpResponse) -> Option<&GetResponse> {
     }
 }
 
-/// A ticket as stored. One that cannot be read still holds its place: it stands under its key's name.
-pub(super) fn ticket(keys: &Keys, group: &str, kv: &KeyValue) -> Ticket {
-    let key = String::from_utf8_lossy(kv.key());
-    let node = keys::node_of(key.strip_prefix(&keys.queue(group)).unwrap_or(&key));
-    let mut ticket = serde_json::from_slice(kv.value()).unwrap_or_else(|_| Ticket {
-        node: node.clone(),
-        name: node.clone(),
-        nonce: String::new(),
-        reason: "(a ticket in a form not known here)".to_owned(),
-        release: None,
-    });
-    ticket.node = node;
-    ticket
-}
-
-/// A ticket with its place in the queue.
-pub(super) fn place(keys: &Keys, group: &str, kv: &KeyValue) -> Place {
-    Place {
-        ticket: ticket(keys, group, kv),
-        create: kv.create_revision(),
-        changed: kv.mod_revision(),
-        lease: kv.lease(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
 
     use super::*;
+    use crate::core::lock::{semaphore::Ticket, turn::Place};
 
     fn keys() -> Keys {
         Keys::new("/p")

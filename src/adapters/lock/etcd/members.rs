@@ -1,7 +1,6 @@
 //! The cluster's members, each asked how it is.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, MemberListResponse, ResponseHeader};
 use futures_util::future::join_all;
@@ -10,12 +9,9 @@ use super::{
     EtcdStore,
     failure::Failure,
     hear::{Answers, Heard, ask, is_confirmed},
-    place::Spots,
+    place::{DEADLINE, Spots},
 };
 use crate::core::lock::quorum::{Alarm, Cluster, Endpoint, Leader, Member, Unheard};
-
-/// A member that does not say how it is within this is not well.
-pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
 impl EtcdStore {
     /// The cluster as its members tell it, seen from the machine with the addresses `own`. Works

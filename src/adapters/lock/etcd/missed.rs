@@ -6,11 +6,11 @@ use std::time::Duration;
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use tokio::time::sleep;
 
-use super::{AT_ONCE, Changed, EtcdStore, PAGE, client::Call, encode};
+use super::{AT_ONCE, Changed, EtcdStore, PAGE, client::Call, value::encode};
 use crate::{
     adapters::{
         clock,
-        lock::{StoreError, parse},
+        lock::{error::StoreError, stored::parse},
     },
     core::{
         cycle::state::{DOWN, IN_SERVICE},

@@ -3,9 +3,11 @@
 //! One value per group holds the slots, without a lease, so that it outlives its holder's reboot.
 //! Waiters queue with leased tickets. Every change is one transaction on the revisions that were read.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnResponse,
@@ -14,26 +16,29 @@ use etcd_client::{
 pub use self::access::Access;
 use self::{
     admitted::Admitted,
+    alive::Alive,
+    backoff::Backoff,
     client::{Call, Pool},
     failure::{Failure, Kind},
-    fleet::Alive,
     keys::Keys,
     ledger::Ledger,
     look::{as_get, semaphore},
-    wait::Backoff,
+    value::{Seen, encode},
 };
-use super::{StoreError, Token};
+use super::{error::StoreError, stored::Token};
 use crate::{
     adapters::clock,
     core::lock::{
         change::Change,
         history::{Entry, What},
-        semaphore::{Holder, Refusal, Slots, SlotsView, Views},
+        semaphore::{Refusal, Slots, SlotsView, Views},
     },
 };
 
 mod access;
 mod admitted;
+mod alive;
+mod backoff;
 mod certificates;
 mod client;
 mod depart;
@@ -42,6 +47,7 @@ pub mod feed;
 mod fleet;
 pub mod foreign;
 mod hear;
+mod in_doubt;
 mod keys;
 mod ledger;
 mod line;
@@ -54,6 +60,7 @@ mod quorum;
 mod route;
 mod tls;
 mod unlisted;
+mod value;
 mod wait;
 mod watch;
 
@@ -87,18 +94,8 @@ pub struct EtcdStore {
     quarantine: u32,
     alive: Arc<Alive>,
     ledger: Arc<Ledger>,
-    in_doubt: Arc<depart::InDoubt>,
+    in_doubt: Arc<in_doubt::InDoubt>,
     admitted: Arc<Admitted>,
-}
-
-/// The semaphores of some groups, as they count, at one revision.
-#[derive(Debug)]
-struct Seen {
-    revision: i64,
-    /// With the revision of each one's last change.
-    groups: BTreeMap<String, (Slots, i64)>,
-    /// What else must still be so when they are changed.
-    also: Vec<Compare>,
 }
 
 /// What came of a change.
@@ -159,16 +156,6 @@ impl EtcdStore {
         self
     }
 
-    /// See [`super::SlotStore::acquire`].
-    pub(super) async fn acquire(
-        &self,
-        groups: &[String],
-        claim: &Holder,
-        seen: impl Fn(Result<Views, StoreError>),
-    ) -> Result<Token, StoreError> {
-        wait::acquire(self, groups, claim, seen).await
-    }
-
     /// See [`super::SlotStore::leave`].
     pub(super) async fn leave(
         &self,
@@ -181,7 +168,7 @@ impl EtcdStore {
             let answers = self.reads(reads.collect()).await?;
             let found = groups.iter().zip(answers.iter().filter_map(as_get));
             let places = found.filter_map(|(group, get)| {
-                let place = look::place(&self.keys, group, get.kvs().first()?);
+                let place = line::place(&self.keys, group, get.kvs().first()?);
                 (place.ticket.nonce == nonce).then_some((group, place.changed))
             });
             let (mut seen, mut deletes) = (Vec::new(), Vec::new());
@@ -297,7 +284,7 @@ impl EtcdStore {
         let each = groups.iter().zip(gets.chunks_exact(4));
         each.map(|(group, gets)| {
             let (slots, _) = semaphore(&self.keys.slots(group), gets[0])?;
-            let ticket = |kv| look::ticket(&self.keys, group, kv);
+            let ticket = |kv| line::ticket(&self.keys, group, kv);
             let view = SlotsView {
                 slots: slots.effective(!gets[2].kvs().is_empty()),
                 queue: gets[3].kvs().iter().map(ticket).collect(),
@@ -453,9 +440,4 @@ impl EtcdStore {
             Err(look::incomplete(&self.keys.groups()))
         }
     }
-}
-
-fn encode<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(value)
-        .map_err(|error| Failure::new(Kind::Denied, "etcd", &format!("encode: {error}")))
 }

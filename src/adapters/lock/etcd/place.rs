@@ -1,13 +1,15 @@
 //! On which machine a member runs.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use etcd_client::Member;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::members::DEADLINE;
 use crate::core::lock::quorum::Place;
 
 /// Where a URL leads, seen from this machine.
@@ -113,6 +115,9 @@ fn host(url: &str) -> &str {
         None => authority.rsplit_once(':').map_or(authority, |(host, _)| host),
     }
 }
+
+/// A member that does not say how it is within this is not well.
+pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

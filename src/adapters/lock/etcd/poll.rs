@@ -11,15 +11,16 @@ use tokio::time::Instant;
 
 use super::{
     DOUBTS, EtcdStore, ROUNDS,
+    backoff::Backoff,
     client::Call,
-    encode,
     failure::{Failure, Kind},
     line::Line,
     look::{self, Reading},
-    wait::{Backoff, absent, admission, dated_all, revision_of},
+    value::encode,
+    wait::{absent, admission, dated_all, revision_of},
 };
 use crate::{
-    adapters::lock::{StoreError, poll::Polled},
+    adapters::lock::{error::StoreError, poll::Polled},
     core::lock::{
         semaphore::{Holder, Slots, SlotsView, Ticket},
         turn::{GroupLook, Look, Step, Waiting},

@@ -3,27 +3,33 @@
 //! Safety comes from the transaction that admits us, fairness from the queue: tickets are ordered by
 //! the revision that created them, so whoever once was the head stays it while its ticket lives.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use etcd_client::{Compare, CompareOp, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     EtcdStore,
+    backoff::Backoff,
     client::Call,
-    encode,
     failure::{Failure, Kind},
     keys::Range,
     ledger,
     line::Line,
     look::{self, Reading},
+    value::encode,
     watch::{News, Watch},
 };
 use crate::{
     adapters::{
         clock,
-        lock::{StoreError, Token, dated},
+        lock::{
+            error::StoreError,
+            stored::{Token, dated},
+        },
     },
     core::lock::{
         history::{Entry, What},
@@ -31,36 +37,6 @@ use crate::{
         turn::{Awaited, Look, Step, Waiting},
     },
 };
-
-/// Pauses while the store cannot be reached: doubled from the first to the last.
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
-/// Pauses after lost races, which the head loses only against releases and admins.
-const CONFLICT: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
-
-/// A pause that doubles.
-pub(super) struct Backoff {
-    next: Duration,
-    range: (Duration, Duration),
-}
-
-impl Backoff {
-    pub(super) fn conflict() -> Self {
-        Self { next: CONFLICT.0, range: CONFLICT }
-    }
-
-    fn retry() -> Self {
-        Self { next: RETRY.0, range: RETRY }
-    }
-
-    pub(super) async fn pause(&mut self) {
-        sleep(self.next).await;
-        self.next = (self.next * 2).min(self.range.1);
-    }
-
-    fn reset(&mut self) {
-        self.next = self.range.0;
-    }
-}
 
 /// What ended a step of the wait.
 enum Woken {
@@ -92,39 +68,41 @@ struct Waiter<'a, F> {
     lines: BTreeMap<String, Line>,
 }
 
-/// See [`crate::adapters::lock::SlotStore::acquire`].
-pub(super) async fn acquire<F>(
-    store: &EtcdStore,
-    groups: &[String],
-    claim: &Holder,
-    seen: F,
-) -> Result<Token, StoreError>
-where
-    F: Fn(Result<Views, StoreError>),
-{
-    let now = Instant::now();
-    let mut waiter = Waiter {
-        store,
-        groups,
-        claim,
-        since: now,
-        seen,
-        told: None,
-        lease: None,
-        in_doubt: false,
-        renew_at: now,
-        create: None,
-        lines: BTreeMap::new(),
-    };
-    let mut backoff = Backoff::retry();
-    loop {
-        match waiter.run(&mut backoff).await {
-            Err(error @ StoreError::Unreachable { .. }) => {
-                waiter.told = None;
-                (waiter.seen)(Err(error));
-                backoff.pause().await;
+impl EtcdStore {
+    /// See [`crate::adapters::lock::SlotStore::acquire`].
+    pub(in crate::adapters::lock) async fn acquire<F>(
+        &self,
+        groups: &[String],
+        claim: &Holder,
+        seen: F,
+    ) -> Result<Token, StoreError>
+    where
+        F: Fn(Result<Views, StoreError>),
+    {
+        let now = Instant::now();
+        let mut waiter = Waiter {
+            store: self,
+            groups,
+            claim,
+            since: now,
+            seen,
+            told: None,
+            lease: None,
+            in_doubt: false,
+            renew_at: now,
+            create: None,
+            lines: BTreeMap::new(),
+        };
+        let mut backoff = Backoff::retry();
+        loop {
+            match waiter.run(&mut backoff).await {
+                Err(error @ StoreError::Unreachable { .. }) => {
+                    waiter.told = None;
+                    (waiter.seen)(Err(error));
+                    backoff.pause().await;
+                }
+                done => return done,
             }
-            done => return done,
         }
     }
 }

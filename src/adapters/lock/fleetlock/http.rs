@@ -1,25 +1,27 @@
 //! One request to a FleetLock server, and what its answer means. Servers differ; see
 //! `docs/fleet-lock.md`.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER};
-use reqwest::{Client, StatusCode};
+use reqwest::{
+    Client, StatusCode,
+    header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER},
+};
 use serde::Serialize;
 
-use super::{
-    Server,
-    wire::{
-        BUSY, ClientParams, DUPLICATE, GROUP, GroupAnswer, GroupRequest, HEADER, HEADER_VALUE,
-        HUB_HEADER, NAME_HEADER, NONCE_HEADER, PRE_REBOOT, Problem, Request, STEADY_STATE,
-        TOKEN_HEADER,
-    },
+use super::wire::{
+    BUSY, ClientParams, DUPLICATE, GROUP, GroupAnswer, GroupRequest, HEADER, HEADER_VALUE,
+    HUB_HEADER, NAME_HEADER, NONCE_HEADER, PRE_REBOOT, Problem, Request, STEADY_STATE,
+    TOKEN_HEADER,
 };
 use crate::{
     adapters::{
         http::{self, Peer},
-        lock::{StoreError, Token},
+        lock::{error::StoreError, stored::Token},
     },
     core::lock::{change::Change, history::Entry, semaphore::SlotsView},
     observe::logging::chain,
@@ -295,4 +297,21 @@ fn synthetic(status: StatusCode, location: Option<&str>, body: &[u8]) -> Problem
 fn printable(text: &str) -> String {
     let clean = text.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
     clean.take(LONGEST_TEXT).collect()
+}
+
+/// Where a server is, and how it is spoken to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// Base URL, `http://` or `https://`; the protocol's paths come after it.
+    pub url: String,
+    /// A file with a token that is sent along, read anew for each request.
+    pub token_file: Option<PathBuf>,
+    /// PEM file with the authorities that the server's certificate may be of; otherwise the system's.
+    pub ca_file: Option<PathBuf>,
+    /// PEM files with our own certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// How long one request may take.
+    pub timeout: Duration,
+    /// Time between two polls, where the server does not say when to ask again.
+    pub interval: Duration,
 }

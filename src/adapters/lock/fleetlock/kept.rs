@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    adapters::{lock::StoreError, state_file},
+    adapters::{lock::error::StoreError, state_file},
     core::lock::change::Change,
     observe::logging::chain,
 };

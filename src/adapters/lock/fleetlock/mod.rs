@@ -4,19 +4,22 @@
 //! we do. So a wait is a poll, and [`FleetLockStore::held`] is never answered. Our own hub shows its
 //! groups and can halt them; elsewhere a node that has failed keeps its slot instead.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
+pub use self::http::Server;
 use self::{
     http::{Caller, Http, Refused, Verb},
     kept::{Kept, Note},
 };
-use super::{StoreError, Token};
+use super::{error::StoreError, stored::Token};
 use crate::core::lock::{
     change::{AdminOp, Change},
     history::Entry,
@@ -31,23 +34,6 @@ pub mod wire;
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// A server that could not show its groups is asked for them again after this.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
-
-/// Where a server is, and how it is spoken to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
-    /// Base URL, `http://` or `https://`; the protocol's paths come after it.
-    pub url: String,
-    /// A file with a token that is sent along, read anew for each request.
-    pub token_file: Option<PathBuf>,
-    /// PEM file with the authorities that the server's certificate may be of; otherwise the system's.
-    pub ca_file: Option<PathBuf>,
-    /// PEM files with our own certificate and its key.
-    pub identity: Option<(PathBuf, PathBuf)>,
-    /// How long one request may take.
-    pub timeout: Duration,
-    /// Time between two polls, where the server does not say when to ask again.
-    pub interval: Duration,
-}
 
 /// The lock at a FleetLock server. A claim is for one group.
 #[derive(Clone, Debug)]

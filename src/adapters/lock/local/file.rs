@@ -10,7 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     adapters::{
-        lock::{NodeRecord, StoreError, Token, parse},
+        lock::{
+            error::StoreError,
+            node_record::NodeRecord,
+            stored::{Token, parse},
+        },
         state_file,
     },
     core::lock::{

@@ -19,7 +19,12 @@ use self::{
     queue::{Alive, Queue},
     storage::Storage,
 };
-use super::{NodeRecord, StoreError, Token, dated, poll::Polled};
+use super::{
+    error::StoreError,
+    node_record::NodeRecord,
+    poll::Polled,
+    stored::{Token, dated},
+};
 use crate::{
     adapters::clock,
     core::lock::{

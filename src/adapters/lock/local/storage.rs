@@ -7,7 +7,7 @@ use super::{
     database::Database,
     file::{self, Content},
 };
-use crate::adapters::lock::StoreError;
+use crate::adapters::lock::error::StoreError;
 
 /// Where the semaphores are kept. Clones are the same.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
 use sha2::{Digest as _, Sha256};
 
 use super::error::SnapshotError;
-use crate::{adapters::packages::durable, core::packages::plan::hex};
+use crate::{adapters::packages::durable, core::digest::hex};
 
 /// GRUB itself writes it, at each boot.
 const OF_THE_LOADER: &str = "grubenv";

@@ -5,7 +5,8 @@ use super::{
     boot,
     dataset::{Dataset, find, pool_of},
     error::{SnapshotError, Unfit},
-    root::{Root, gone_back},
+    gone_back::gone_back,
+    root::Root,
     subvolume::source,
     zfs::{self, Pool, Shown},
 };

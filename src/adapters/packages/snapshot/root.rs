@@ -2,21 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    super::{
-        PackageError,
-        plans::{self, Way},
-    },
-    clone,
-    dataset::Dataset,
-    error::SnapshotError,
-    subvolume::{self, Subvolume},
-    thin,
-    volume::Volume,
-};
-use crate::{
-    adapters::layout::Layout, config::settings::Snapshot as Choice, core::packages::plan::PlanId,
-};
+use super::{dataset::Dataset, subvolume::Subvolume, volume::Volume};
+use crate::config::settings::Snapshot as Choice;
 
 /// What is the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,40 +48,21 @@ impl Root {
     }
 }
 
-/// The plan whose way back waits for the next boot: this machine still runs on the root that was gone
-/// back from.
-///
-/// # Errors
-/// When the mount table, LVM or ZFS cannot be read.
-pub async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
-    if let Some(left) = subvolume::left_behind(layout)? {
-        return Ok(Some(left));
-    }
-    match thin::left_behind(layout).await? {
-        None => clone::left_behind(layout).await,
-        left => Ok(left),
-    }
-}
-
-/// The plans that have a snapshot and whose way back was begun.
-pub(super) fn gone_back(layout: &Layout) -> Result<Vec<(PlanId, Root)>, SnapshotError> {
-    let unreadable = |error: PackageError| SnapshotError::Plan(error.to_string());
-    let mut found = Vec::new();
-    for id in plans::all(layout).map_err(unreadable)? {
-        let arranged = plans::snapshot(layout, &id).map_err(unreadable)?;
-        let Some(Arranged { root, taken: true }) = arranged else { continue };
-        if plans::attempts(layout, &id, Way::Back).map_err(unreadable)? > 0 {
-            found.push((id, root));
-        }
-    }
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
 
     use super::*;
+    use crate::{
+        adapters::{
+            layout::Layout,
+            packages::{
+                plans::{self, Way},
+                snapshot::gone_back::gone_back,
+            },
+        },
+        core::packages::plan::PlanId,
+    };
 
     fn roots() -> [Root; 3] {
         let btrfs = r#"{"name": "@", "id": 256, "source": "/dev/vda1"}"#;

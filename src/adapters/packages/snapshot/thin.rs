@@ -6,8 +6,9 @@ use super::{
     super::{PackageError, plans},
     boot,
     error::{SnapshotError, Unfit},
+    gone_back::gone_back,
     lvm::{self, Shown},
-    root::{Root, gone_back},
+    root::Root,
     volume::{Volume, snapshot_name, taken_for},
 };
 use crate::{adapters::layout::Layout, core::packages::plan::PlanId, observe::logging::chain};

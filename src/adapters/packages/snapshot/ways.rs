@@ -1,17 +1,19 @@
 //! When a snapshot is taken, and when it is gone back to.
 
 use super::{
-    super::{
-        PackageError,
-        plans::{self, Outcome},
-    },
     btrfs, check, clone,
     error::{SnapshotError, Unfit},
     root::{Arranged, Root},
-    thin,
+    subvolume, thin,
 };
 use crate::{
-    adapters::layout::Layout,
+    adapters::{
+        layout::Layout,
+        packages::{
+            PackageError,
+            plans::{self, Outcome},
+        },
+    },
     config::settings::Snapshot as Choice,
     core::packages::plan::{Plan, PlanId},
     observe::logging::chain,
@@ -112,5 +114,20 @@ pub async fn free(layout: &Layout, id: &PlanId) {
     };
     if let Err(error) = freed {
         tracing::warn!("the snapshot {before} stays: {}", chain(&error));
+    }
+}
+
+/// The plan whose way back waits for the next boot: this machine still runs on the root that was gone
+/// back from.
+///
+/// # Errors
+/// When the mount table, LVM or ZFS cannot be read.
+pub async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
+    if let Some(left) = subvolume::left_behind(layout)? {
+        return Ok(Some(left));
+    }
+    match thin::left_behind(layout).await? {
+        None => clone::left_behind(layout).await,
+        left => Ok(left),
     }
 }

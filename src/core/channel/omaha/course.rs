@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use super::{event::Event, news::News, response::Offer};
+use super::{
+    news::{Event, News},
+    response::Offer,
+};
 
 /// Format of [`Course`].
 pub const SCHEMA: u32 = 1;

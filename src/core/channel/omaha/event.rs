@@ -5,10 +5,6 @@
 //! that Flatcar's `update_engine` sends (`action_processor.h` in <https://github.com/flatcar/update_engine>),
 //! since that is what people who run such a server look up.
 
-use semver::Version;
-
-use super::news::News;
-
 /// What it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -46,28 +42,4 @@ pub enum Code {
     Download = 9,
     /// The node runs what it ran before.
     RolledBack = 44,
-}
-
-/// One event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// What it is about.
-    pub kind: Kind,
-    /// How it went.
-    pub outcome: Outcome,
-    /// What went wrong, with [`Outcome::Error`].
-    pub code: Option<Code>,
-    /// The release that ran before; `None`: none did.
-    pub previous: Option<Version>,
-    /// The release that the update is to, where that is known.
-    pub next: Option<Version>,
-}
-
-impl Event {
-    /// That the node is in the middle of no update.
-    #[must_use]
-    pub fn given_up(current: Option<&Version>) -> Self {
-        let (kind, outcome, code) = News::GivenUp.numbers();
-        Self { kind, outcome, code, previous: current.cloned(), next: None }
-    }
 }

@@ -1,5 +1,7 @@
 //! Which changes of the agent's state a server hears of.
 
+use semver::Version;
+
 use super::event::{Code, Kind, Outcome};
 use crate::core::cycle::state::{Cause, Ended, Job, Phase, State, SupplyTask};
 
@@ -97,6 +99,30 @@ fn cycle(old: &Phase, new: &Phase) -> Option<News> {
             Ended::RolledBack => None,
         },
         _ => None,
+    }
+}
+
+/// One event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// What it is about.
+    pub kind: Kind,
+    /// How it went.
+    pub outcome: Outcome,
+    /// What went wrong, with [`Outcome::Error`].
+    pub code: Option<Code>,
+    /// The release that ran before; `None`: none did.
+    pub previous: Option<Version>,
+    /// The release that the update is to, where that is known.
+    pub next: Option<Version>,
+}
+
+impl Event {
+    /// That the node is in the middle of no update.
+    #[must_use]
+    pub fn given_up(current: Option<&Version>) -> Self {
+        let (kind, outcome, code) = News::GivenUp.numbers();
+        Self { kind, outcome, code, previous: current.cloned(), next: None }
     }
 }
 

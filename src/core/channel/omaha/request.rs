@@ -3,7 +3,7 @@
 use quick_xml::escape::escape;
 use semver::Version;
 
-use super::{PROTOCOL, event::Event};
+use super::{PROTOCOL, news::Event};
 
 /// Who we are; the server shows it to people.
 const CLIENT: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));

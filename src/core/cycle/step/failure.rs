@@ -1,10 +1,10 @@
 //! What becomes of a node that has failed: was it the update, does a newer one cure it, and does somebody
 //! take the node as it is?
 
-use super::Machine;
+use super::{Machine, failed};
 use crate::core::cycle::{
     gate,
-    state::{Accepted, Cause, Ended, Failure, Job, Phase},
+    state::{Accepted, Cause, Failure, Job, Phase},
 };
 
 impl Machine<'_> {
@@ -94,17 +94,6 @@ fn is_innocent(job: &Job, missing: &[String]) -> bool {
         && job.missing.iter().all(|name| missing.contains(name))
 }
 
-/// A cycle that was to cure a failure and has changed nothing ends where it began: the slot is kept.
-pub(in crate::core) fn or_what_it_was_to_cure(phase: Phase) -> Phase {
-    match phase {
-        Phase::Returning { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack }
-        | Phase::Releasing { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack } => {
-            failed(*failure)
-        }
-        phase => phase,
-    }
-}
-
 /// The same where a reboot has come in between.
 pub(in crate::core) fn interrupted(phase: Phase) -> Phase {
     match phase {
@@ -113,9 +102,4 @@ pub(in crate::core) fn interrupted(phase: Phase) -> Phase {
         | Phase::Recording { job: Job { cures: Some(failure), .. } } => failed(*failure),
         phase => phase,
     }
-}
-
-fn failed(failure: Failure) -> Phase {
-    let Failure { job, cause, reason } = failure;
-    Phase::Failed { job, cause, reason, halted: true, healthy_since: None }
 }

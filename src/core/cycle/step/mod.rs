@@ -16,7 +16,7 @@ use super::{
     gate,
     patience::Patience,
     policy::Policy,
-    state::{HoldOff, Phase, Request, State, SupplyTask, Task},
+    state::{Ended, Failure, HoldOff, Job, Phase, Request, State, SupplyTask, Task},
     verdict::{Verdict, Word},
 };
 use crate::core::time::{Mono, Now, backoff};
@@ -201,7 +201,7 @@ impl<'a> Machine<'a> {
     /// Goes to another phase; its effect is due. What a check asked before the slot came sees of a
     /// node that the cycle changes is nothing to go by, so its answer is not awaited any more.
     fn go(&mut self, phase: Phase) {
-        let phase = failure::or_what_it_was_to_cure(phase);
+        let phase = or_what_it_was_to_cure(phase);
         if phase.held().is_some() {
             self.state.supply.task = SupplyTask::Idle;
         }
@@ -275,4 +275,20 @@ impl<'a> Machine<'a> {
     fn ignore(&mut self, reason: &str) {
         self.ignored = Some(reason.to_owned());
     }
+}
+
+/// A cycle that was to cure a failure and has changed nothing ends where it began: the slot is kept.
+pub(crate) fn or_what_it_was_to_cure(phase: Phase) -> Phase {
+    match phase {
+        Phase::Returning { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack }
+        | Phase::Releasing { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack } => {
+            failed(*failure)
+        }
+        phase => phase,
+    }
+}
+
+pub(crate) fn failed(failure: Failure) -> Phase {
+    let Failure { job, cause, reason } = failure;
+    Phase::Failed { job, cause, reason, halted: true, healthy_since: None }
 }

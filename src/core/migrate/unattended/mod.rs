@@ -4,12 +4,10 @@
 //! are silent in the program. What would let lockkeeper do more than unattended-upgrades did, and
 //! cannot be said here, is left to the administrator before anything is written.
 
-use std::fmt::Write as _;
-
-use serde::Serialize;
-
-pub use options::Options;
-
+pub use self::{
+    options::Options,
+    translation::{Left, Setting, Translation},
+};
 use crate::core::doctor::Unattended;
 
 mod globs;
@@ -18,6 +16,7 @@ mod origins;
 mod packages;
 mod rest;
 mod times;
+mod translation;
 
 const REBOOT: &str = "Unattended-Upgrade::Automatic-Reboot";
 const WITH_USERS: &str = "Unattended-Upgrade::Automatic-Reboot-WithUsers";
@@ -25,40 +24,6 @@ const ON_MAINS: &str = "Unattended-Upgrade::OnlyOnACPower";
 const NOT_METERED: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connections";
 const OLD_KERNELS: &str = "Unattended-Upgrade::Remove-Unused-Kernel-Packages";
 const AT_SHUTDOWN: &str = "Unattended-Upgrade::InstallOnShutdown";
-
-/// A key of lockkeeper's configuration and its value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Setting {
-    /// `packages.origins`; `window` for a whole table.
-    pub key: String,
-    /// The value as TOML; of a table its lines.
-    pub value: String,
-    /// The option it was.
-    pub from: String,
-}
-
-/// An option that is not carried over.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Left {
-    /// The option, with its value.
-    pub option: String,
-    /// Why, and what there is instead.
-    pub why: String,
-    /// Nothing is written before the administrator has set `key`.
-    pub blocks: bool,
-    /// The key that says the same.
-    #[serde(skip)]
-    pub key: Option<String>,
-}
-
-/// What becomes of a configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Translation {
-    /// What has an equivalent.
-    pub settings: Vec<Setting>,
-    /// What has none, or needs none.
-    pub left: Vec<Left>,
-}
 
 /// What of unattended-upgrades is on a machine and can start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -134,71 +99,6 @@ fn supplies(options: &Options, found: &mut Translation) {
             found.set(key, "\"wait\"".to_owned(), option);
         }
     }
-}
-
-impl Left {
-    fn new(option: String, why: impl Into<String>) -> Self {
-        Self { option, why: why.into(), blocks: false, key: None }
-    }
-
-    fn blocks(option: String, why: &str, key: &str) -> Self {
-        Self { blocks: true, key: Some(key.to_owned()), ..Self::new(option, why) }
-    }
-}
-
-impl Translation {
-    fn set(&mut self, key: &str, value: String, from: &str) {
-        self.settings.push(Setting { key: key.to_owned(), value, from: from.to_owned() });
-    }
-
-    /// Does not overrule the administrator. `place`: where a key is set by them, if it is.
-    pub fn spare(&mut self, place: impl Fn(&str) -> Option<String>) {
-        let why = |key: &str| Some(format!("{key} is set already, in {}", place(key)?));
-        for left in &mut self.left {
-            if let Some(why) = left.key.as_deref().and_then(&why) {
-                *left = Left { why, blocks: false, ..left.clone() };
-            }
-        }
-        self.settings.retain(|setting| {
-            let why = why(&setting.key);
-            let left = why.map(|why| Left::new(setting.from.clone(), why));
-            let free = left.is_none();
-            self.left.extend(left);
-            free
-        });
-    }
-
-    /// What keeps it from being written.
-    pub fn blockers(&self) -> impl Iterator<Item = &Left> {
-        self.left.iter().filter(|left| left.blocks)
-    }
-
-    /// The drop-in that says all this.
-    #[must_use]
-    pub fn toml(&self) -> String {
-        let mut text = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts \
-                        before lockkeeper.toml.\n"
-            .to_owned();
-        let (tables, keys): (Vec<_>, Vec<_>) =
-            self.settings.iter().partition(|setting| setting.key == "window");
-        for Setting { key, value, from } in keys {
-            let _ = write!(text, "\n# {from}\n{key} = {value}\n");
-        }
-        for Setting { value, from, .. } in tables {
-            let _ = write!(text, "\n# {from}\n[[window]]\n{value}");
-        }
-        text
-    }
-}
-
-/// A string of TOML.
-fn quoted(text: &str) -> String {
-    toml::Value::from(text).to_string()
-}
-
-fn list(items: &[impl AsRef<str>]) -> String {
-    let items: Vec<String> = items.iter().map(|item| quoted(item.as_ref())).collect();
-    format!("[{}]", items.join(", "))
 }
 
 #[cfg(test)]
@@ -312,7 +212,7 @@ mod tests {
     #[test]
     fn texts_of_the_configuration_stay_texts() {
         let odd = "o=a\"\u{7}\\b";
-        let value: toml::Table = format!("a = {}", list(&[odd])).parse().unwrap();
+        let value: toml::Table = format!("a = {}", translation::list(&[odd])).parse().unwrap();
         assert_eq!(value["a"][0].as_str(), Some(odd));
         let switch_alone = with(&[(AT_SHUTDOWN, "false")]);
         assert!(!switch_alone.is_known() && with(&[(REBOOT, "false")]).is_known());

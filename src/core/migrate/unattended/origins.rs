@@ -1,6 +1,9 @@
 //! Archives: `Origins-Pattern` and the older `Allowed-Origins`.
 
-use super::{Left, Options, Translation, list};
+use super::{
+    Options,
+    translation::{Left, Translation, list},
+};
 
 const PATTERNS: &str = "Unattended-Upgrade::Origins-Pattern";
 const ALLOWED: &str = "Unattended-Upgrade::Allowed-Origins";

@@ -1,9 +1,9 @@
 //! Packages by name: `Package-Blacklist` and `Package-Whitelist`.
 
 use super::{
-    Left, Options, Translation,
+    Options,
     globs::{Globs, globs},
-    list,
+    translation::{Left, Translation, list},
 };
 
 const DENIED: &str = "Unattended-Upgrade::Package-Blacklist";

@@ -1,6 +1,9 @@
 //! What is not carried over, and what there is instead.
 
-use super::{Left, Options, Translation};
+use super::{
+    Options,
+    translation::{Left, Translation},
+};
 
 const PREFIX: &str = "Unattended-Upgrade::";
 /// It once had this name, and is still read by it.
@@ -81,7 +84,9 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
     let dpkg = options.list("DPkg::Options");
     if dpkg.iter().any(|option| option.contains("confnew")) {
         let why = "the administrator's configuration files are always kept";
-        found.left.push(Left::new(format!("DPkg::Options {}", super::list(&dpkg)), why));
+        found
+            .left
+            .push(Left::new(format!("DPkg::Options {}", super::translation::list(&dpkg)), why));
     }
 }
 

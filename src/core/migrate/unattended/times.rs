@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::{Left, Options, Translation, list, quoted};
+use super::{
+    Options,
+    translation::{Left, Translation, list, quoted},
+};
 
 const TIME: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
 const DAYS: &str = "Unattended-Upgrade::Update-Days";

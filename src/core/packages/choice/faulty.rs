@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Candidate, Objection};
+use super::{candidate::Candidate, objection::Objection};
 use crate::core::packages::plan::Plan;
 
 /// Newest format of [`Memory`] known here.

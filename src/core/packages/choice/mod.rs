@@ -3,17 +3,20 @@
 //! apt resolves; these rules say what of its answer is not wanted, and why. What they refuse is
 //! hidden from apt, and it resolves anew.
 
-use serde::{Deserialize, Serialize};
-
+use self::upgrade::Upgrade;
+pub use self::{
+    candidate::Candidate,
+    objection::{KeptBack, Objection},
+    origin::{Distribution, Origins, Pattern, Release},
+};
 use super::canary::Ripe;
-use crate::core::{channel::allowed::Allowed, workloads::record::any_matches};
+use crate::core::{channel::allowed::Allowed, glob::any_matches};
 
+mod candidate;
 pub mod faulty;
+mod objection;
 mod origin;
 pub mod upgrade;
-
-pub use origin::{Distribution, Origins, Pattern, Release};
-use upgrade::Upgrade;
 
 /// All that packages are chosen by.
 #[derive(Clone, Debug)]
@@ -44,65 +47,6 @@ pub struct Rules {
 pub const SPACE: &str = "space";
 /// The word for what a release channel does not allow.
 pub const RELEASE: &str = "release";
-
-/// A version that apt would install.
-#[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
-    /// Package, without architecture.
-    pub name: &'a str,
-    /// Debian architecture.
-    pub arch: &'a str,
-    /// The version that would be installed.
-    pub version: &'a str,
-    /// It is not installed in any version.
-    pub is_new: bool,
-    /// The archives that have it.
-    pub releases: &'a [Release],
-}
-
-/// Why a package is not updated.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Objection {
-    /// Stable word; docs/packages.md lists them all.
-    pub code: String,
-    /// The sentence.
-    pub text: String,
-}
-
-impl Objection {
-    /// A word and a sentence.
-    #[must_use]
-    pub fn new(code: &str, text: impl Into<String>) -> Self {
-        Self { code: code.to_owned(), text: text.into() }
-    }
-}
-
-/// A package that has a newer version and is left as it is.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct KeptBack {
-    /// Package, without architecture.
-    pub name: String,
-    /// Debian architecture.
-    pub arch: String,
-    /// Version installed now; `None` for one that would have come along.
-    pub installed: Option<String>,
-    /// The version it is not updated to.
-    pub version: String,
-    /// Why.
-    #[serde(flatten)]
-    pub why: Objection,
-    /// Is it a security update?
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub security: bool,
-}
-
-impl KeptBack {
-    /// A security update that does not come by itself some day: somebody has to do something for it.
-    #[must_use]
-    pub fn leaves_a_hole(&self) -> bool {
-        self.security && ["held", "needs", "pinned", "removes", "unmet"].contains(&&*self.why.code)
-    }
-}
 
 /// What packages of kernels are called: Debian's and Ubuntu's, Proxmox VE's, Raspberry Pi OS's.
 const KERNELS: [&str; 5] = [

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Distribution, Objection, Release};
+use super::{Distribution, Release, objection::Objection};
 
 /// The word for what is of a release that the machine is only being upgraded to.
 pub const NEW_RELEASE: &str = "new-release";

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::fate::Fate;
 use crate::core::{
     cycle::verdict::{Verdict, Word},
-    workloads::record::any_matches,
+    glob::any_matches,
 };
 
 mod classes;
+mod fate;
 
 /// systemd itself: process 1 of the node.
 pub const MANAGER: &str = "init.scope";
@@ -106,20 +108,6 @@ pub struct Rules {
     pub by_reboot: Vec<String>,
     /// Neither restored nor verified, so not restarted either.
     pub ignore: Vec<String>,
-}
-
-/// What is to become of a unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Fate {
-    /// It is restarted at the end of an update.
-    Restart,
-    /// systemd executes itself anew, which disturbs nothing.
-    Reexecute,
-    /// Only a reboot brings it to the new files.
-    Reboot,
-    /// Nothing.
-    Leave,
 }
 
 /// A unit with processes that use old files.

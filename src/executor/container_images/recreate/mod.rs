@@ -9,25 +9,30 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::pull;
+pub(crate) use self::prospects::{Around, fates};
+use self::{
+    journal::{read, write},
+    prospects::prospects,
+    take::Work,
+};
+use super::moving;
 use crate::{
-    adapters::{containers, state_file},
+    adapters::containers,
     core::{
         container_images::{
-            pull::{Tag, short},
-            recreate::{Change, Journal, Pulled, Remade, SCHEMA, Step, in_order},
+            name::Tag,
+            pull::short,
+            recreate::{Change, Journal, Pulled, Remade, Step, in_order},
         },
-        workloads::record::{Record, any_matches},
+        glob::any_matches,
+        workloads::record::Record,
     },
-    executor::{Context, Rules, WorkloadError, workloads::record},
+    executor::{context::Context, error::WorkloadError, rules::Rules, workloads::record_file},
 };
 
+pub(crate) mod journal;
 mod prospects;
 mod take;
-
-use prospects::prospects;
-pub(crate) use prospects::{Around, fates};
-use take::Work;
 
 /// So long a pull that is under way is waited for.
 const PULLING: Duration = Duration::from_secs(60);
@@ -38,7 +43,7 @@ const WITH_IT: &str = "the update it was taken with has failed";
 /// other. Answers with what was made anew. What is not healthy then is on the old image again, and
 /// [`verify`] says so.
 pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
-    let Some(record) = record::load(context)? else { return Ok(Vec::new()) };
+    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     // Only a cycle writes it, and there is one at a time.
     if read(context)?.cycle == Some(record.taken) {
         if read(context)?.changes.is_empty() {
@@ -48,7 +53,7 @@ pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadErr
             warn!("images are being pulled: what was taken is not looked at now");
             return Ok(Vec::new());
         };
-        pull::settle(context).await?;
+        moving::settle(context).await?;
         let mut work = Work::new(context, &record, read(context)?).await?;
         work.finish().await?;
         work.look_anew().await?;
@@ -62,7 +67,7 @@ pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadErr
         info!("images are being pulled: no container is made anew in this cycle");
         return Ok(Vec::new());
     };
-    pull::settle(context).await?;
+    moving::settle(context).await?;
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     let mut changes = plan(context, &record, &work.journal, &rules).await?;
@@ -88,7 +93,7 @@ async fn plan(
     if wanted.is_empty() {
         return Ok(changes);
     }
-    let allowed = pull::allowed(context, rules)?;
+    let allowed = moving::allowed(context, rules)?;
     for client in containers::at_work(&context.systemd).await? {
         let engine = client.engine();
         let all = client.named().await?;
@@ -145,7 +150,7 @@ async fn plan(
 /// failed, so that all of it is. Answers with sentences for images that did not do, as
 /// [`Journal::failing`] has them.
 pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, WorkloadError> {
-    let Some(record) = record::load(context)? else { return Ok(Vec::new()) };
+    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     let journal = read(context)?;
     let begun = journal.cycle == Some(record.taken);
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
@@ -194,12 +199,4 @@ pub(crate) fn note_pulled(context: &Context, pulled: Pulled) -> Result<(), Workl
         write(context, &journal)?;
     }
     Ok(())
-}
-
-pub(crate) fn read(context: &Context) -> Result<Journal, WorkloadError> {
-    Ok(state_file::read(&context.recreated, SCHEMA)?.unwrap_or_default())
-}
-
-pub(crate) fn write(context: &Context, journal: &Journal) -> Result<(), WorkloadError> {
-    Ok(state_file::write(&context.recreated, journal)?)
 }

@@ -2,7 +2,7 @@
 
 use tokio::sync::OnceCell;
 
-use super::{Context, WorkloadError, read};
+use super::{Context, WorkloadError, journal::read};
 use crate::{
     adapters::{
         containers::{Client, compose},

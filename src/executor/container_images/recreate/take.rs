@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Context, WorkloadError, record, write};
+use super::{Context, WorkloadError, journal::write, record_file};
 use crate::{
     adapters::{
         containers::{self, Client, ContainerError, compose},
@@ -13,7 +13,8 @@ use crate::{
     },
     core::{
         container_images::{
-            pull::{Tag, short},
+            name::Tag,
+            pull::short,
             recreate::{Change, Journal, Maker, Remade, Step},
             rollback::{self, Next, Seen},
         },
@@ -140,7 +141,7 @@ impl<'a> Work<'a> {
     fn note(&self, change: &Change, ids: &[String]) -> Result<(), WorkloadError> {
         let names = change.containers.iter().map(|own| own.name.as_str());
         let known: Vec<(&str, &str)> = names.zip(ids.iter().map(String::as_str)).collect();
-        record::note_ids(self.context, change.engine, &known)
+        record_file::note_ids(self.context, change.engine, &known)
     }
 
     /// Goes back from a change, for `why`. That this has not led to anything healthy either is for `Verify`

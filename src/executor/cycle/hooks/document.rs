@@ -11,7 +11,7 @@ use crate::{
         packages::plan::PlanId,
     },
     dbus::executor::Cycle,
-    executor::{Context, WorkloadError},
+    executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
 

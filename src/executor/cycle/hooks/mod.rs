@@ -17,7 +17,7 @@ use crate::{
     },
     core::cycle::hook::Point,
     dbus::executor::{Cycle, HooksReport},
-    executor::{Context, WorkloadError, workloads::record},
+    executor::{context::Context, error::WorkloadError, workloads::record},
     observe::logging::chain,
 };
 

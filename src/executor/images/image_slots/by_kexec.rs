@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use super::{SlotError, Slots, adopt::MENU};
+use super::{SlotError, Slots, files::MENU};
 use crate::{
     adapters::{boot_loader::Start, command::Command, kexec, systemd::boot},
     core::images::{Name, Starter},

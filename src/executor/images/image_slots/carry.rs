@@ -10,11 +10,11 @@ use crate::{
         image_slots::{BASE, tree::Tree},
     },
     core::{
+        glob::matches,
         images::{
             accounts::{self, Table},
             fstab,
         },
-        workloads::record::matches,
     },
 };
 

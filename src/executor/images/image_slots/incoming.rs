@@ -11,7 +11,7 @@ use std::{
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
-use super::{SlotError, kernel::ROOM, stage::SPARE};
+use super::{SlotError, kernel::ROOM, room::SPARE};
 use crate::{
     adapters::{
         image_slots::{Place, free, image, remove_folder},

@@ -8,7 +8,7 @@ use std::{
 
 use rustix::system::uname;
 
-use super::{SlotError, Slots, adopt, stage::room};
+use super::{SlotError, Slots, files, room::room};
 use crate::{
     adapters::{
         command::Command,
@@ -171,16 +171,16 @@ impl Slots {
     /// every driver that a machine may need.
     async fn configure(&self, folder: &Path) -> Result<(), SlotError> {
         Command::new("cp").args(["--archive", CONFIG]).arg(folder).output().await?;
-        for path in adopt::IN_INITRD {
+        for path in files::IN_INITRD {
             let own = self.place.own(path);
             let text = fs::read(&own).map_err(SlotError::io(format!("read {}", own.display())))?;
-            adopt::put(
+            files::put(
                 &folder.join(path.trim_start_matches(CONFIG).trim_start_matches('/')),
                 &text,
                 0o755,
             )?;
         }
-        adopt::put(&folder.join("conf.d/zz-lockkeeper"), CHOICE.as_bytes(), 0o644)
+        files::put(&folder.join("conf.d/zz-lockkeeper"), CHOICE.as_bytes(), 0o644)
     }
 }
 

@@ -4,12 +4,14 @@ mod adopt;
 pub mod arrive;
 mod by_kexec;
 mod carry;
+mod files;
 pub mod incoming;
 mod kernel;
 #[cfg(test)]
 pub(crate) mod lab;
 mod obstacles;
 mod on_partition;
+mod room;
 mod stage;
 mod trial;
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use super::adopt::{FILES, MENU, SAVED_ENTRY, default_of};
+use super::files::{FILES, MENU, SAVED_ENTRY, default_of};
 use crate::{
     adapters::{
         boot_loader::{self, choices::Choices},

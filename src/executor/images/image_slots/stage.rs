@@ -6,17 +6,16 @@ use std::{fs, path::Path};
 use super::{
     SlotError, Slots, carry,
     kernel::{Start, length},
+    room::room,
 };
 use crate::{
     adapters::{
-        image_slots::{free, image, tree::Tree},
+        image_slots::{image, tree::Tree},
         state_file,
     },
     core::images::{Here, Name, Record},
 };
 
-/// Left free on the file system, for what the slot writes and for the machine itself.
-pub(super) const SPARE: u64 = 256 * 1024 * 1024;
 /// Without these no image is a system for a slot.
 const NEEDED: [&str; 3] = ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
 
@@ -101,18 +100,6 @@ impl Slots {
         carry::carry(&self.settings.carry, &partial.join("rw/upper"), tree).await?;
         Ok((version, self.start(tree, partial, here).await?))
     }
-}
-
-/// Whether that many bytes may be written in a folder.
-pub(super) fn room(folder: &Path, bytes: u64) -> Result<(), SlotError> {
-    let need = SPARE + bytes;
-    let free = free(folder).map_err(SlotError::io("see how much room there is"))?;
-    if free < need {
-        let mib = |bytes: u64| bytes / (1024 * 1024);
-        let why = format!("{} MiB are needed for a slot, and {} MiB free", mib(need), mib(free));
-        return Err(SlotError::refused(why));
-    }
-    Ok(())
 }
 
 fn fits(tree: &Tree) -> Result<String, SlotError> {

@@ -1,0 +1,91 @@
+//! Downloads archives with apt and takes them into a plan's folder.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+use super::{
+    AptError, apt_get, durable, installed,
+    repository::{self, Repository},
+    sources,
+};
+use crate::{
+    adapters::{layout::Layout, node, packages::lack::mount_point},
+    core::packages::plan::PackageChange,
+};
+
+/// Downloads each archive of a repository, at its exact version, by the private lists.
+///
+/// apt takes a file of the right size in the folder for the right one: the folder is fresh. Where
+/// some cannot be had, the others are taken all the same.
+pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), AptError> {
+    let dir = into.dir();
+    durable::folder(&dir.join("debs"))?;
+    if into.packages().is_empty() {
+        return Ok(());
+    }
+    let incoming = dir.join("download");
+    durable::fresh_folder(&incoming)?;
+    give_to_sandbox(&incoming)?;
+    let exact = into.packages().iter().map(installed::exact_name);
+    let download = apt_get::with_our_lists(layout, "apt-get")
+        .args(["-qq", "download"])
+        .args(exact)
+        .current_dir(&incoming)
+        .online();
+    let done = download.finish().await?;
+    let files = files_in(&incoming)?;
+    let take = |package| take(&files, package, &repository::deb_path(dir, package));
+    let taken: Vec<_> = into.packages().iter().map(take).collect();
+    if !done.status.success() {
+        return Err(failed(&incoming, done.said()));
+    }
+    taken.into_iter().collect::<Result<(), _>>()?;
+    durable::remove(&incoming)
+}
+
+fn failed(incoming: &Path, stderr: &str) -> AptError {
+    if stderr.contains("No space left on device") || stderr.contains("enough free space") {
+        return AptError::Full { mount: mount_point(incoming) };
+    }
+    let mut said = sources::complaint(stderr);
+    if said.contains("could not be authenticated") {
+        said.push_str("; their source is not signed: sign it, or say [trusted=yes] of it");
+    }
+    AptError::Said { doing: "downloading", said }
+}
+
+/// apt downloads as this user, who must be able to write there; without it, apt downloads as root.
+fn give_to_sandbox(folder: &Path) -> Result<(), AptError> {
+    chown(folder, node::user_id("_apt"), None).map_err(AptError::io("chown", folder))
+}
+
+pub(super) fn files_in(folder: &Path) -> Result<Vec<PathBuf>, AptError> {
+    let entries = fs::read_dir(folder).map_err(AptError::io("read", folder))?;
+    Ok(entries.flatten().map(|entry| entry.path()).collect())
+}
+
+/// Moves one package's archive to its place, as root's. Which file it is, apt's name tells; what is
+/// in it, its digest will.
+pub(super) fn take(
+    files: &[PathBuf],
+    package: &PackageChange,
+    place: &Path,
+) -> Result<(), AptError> {
+    let start = format!("{}_", package.name);
+    let end = format!("_{}.deb", package.arch);
+    let is_it = |path: &&PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(&start) && name.ends_with(&end)
+    };
+    let Some(file) = files.iter().find(is_it) else {
+        let said = format!("apt-get did not leave {}", installed::exact_name(package));
+        return Err(AptError::Said { doing: "downloading", said });
+    };
+    chown(file, Some(0), Some(0))
+        .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
+        .and_then(|()| fs::rename(file, place))
+        .map_err(AptError::io("move", file))
+}

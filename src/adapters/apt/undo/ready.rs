@@ -1,0 +1,67 @@
+//! A rollback that is prepared and can be run.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    adapters::{
+        apt::{
+            installed::{self, Installed},
+            locks::DailyLock,
+            repository::Repository,
+        },
+        packages::{
+            log::Log,
+            way_back::{How, WayBack},
+        },
+    },
+    core::packages::plan::{PackageChange, Plan},
+};
+
+/// A way back that may be gone: everything has been verified, and other package managers wait.
+#[derive(Debug)]
+pub struct Ready {
+    pub(super) plan: Plan,
+    pub(super) back: WayBack,
+    pub(super) earlier: Repository,
+    /// New packages that stay, by name.
+    pub(super) stays: BTreeSet<String>,
+    pub(super) log: Log,
+    pub(super) _lock: DailyLock,
+}
+
+/// A package that the plan has brought anew, as dpkg has it.
+pub(super) struct Going<'a> {
+    pub(super) package: &'a PackageChange,
+    pub(super) have: &'a Installed,
+    /// With its configuration files.
+    pub(super) purge: bool,
+}
+
+impl Ready {
+    /// The earlier packages that are not there.
+    pub(super) fn open(&self, have: &[Installed]) -> Vec<&PackageChange> {
+        self.earlier.packages().iter().filter(|wanted| !installed::is_done(have, wanted)).collect()
+    }
+
+    /// The packages that the plan has removed, and that are not there.
+    pub(super) fn removed(&self, have: &[Installed]) -> Vec<&PackageChange> {
+        let was = |p: &&&PackageChange| self.back.removed.iter().any(|r| r.name == p.name);
+        self.open(have).iter().filter(was).copied().collect()
+    }
+
+    /// The new packages that are there and go.
+    pub(super) fn going<'a>(&'a self, have: &'a [Installed]) -> Vec<Going<'a>> {
+        let pairs = self.plan.packages.iter().zip(&self.back.packages);
+        let going = pairs.filter_map(|(package, earlier)| {
+            let How::Remove { purge } = earlier.how else { return None };
+            let have = installed::find(have, package)?;
+            let gone = match have.status.as_str() {
+                "not-installed" => true,
+                "config-files" => !purge,
+                _ => false,
+            };
+            (!gone && !self.stays.contains(&package.name)).then_some(Going { package, have, purge })
+        });
+        going.collect()
+    }
+}

@@ -1,0 +1,30 @@
+//! Finds the rollbacks by snapshot that have been made.
+
+use super::{
+    error::SnapshotError,
+    root::{Arranged, Root},
+};
+use crate::{
+    adapters::{
+        layout::Layout,
+        packages::{
+            PackageError,
+            plans::{self, Way},
+        },
+    },
+    core::packages::plan::PlanId,
+};
+
+/// The plans that have a snapshot and whose way back was begun.
+pub(super) fn gone_back(layout: &Layout) -> Result<Vec<(PlanId, Root)>, SnapshotError> {
+    let unreadable = |error: PackageError| SnapshotError::Plan(error.to_string());
+    let mut found = Vec::new();
+    for id in plans::all(layout).map_err(unreadable)? {
+        let arranged = plans::snapshot(layout, &id).map_err(unreadable)?;
+        let Some(Arranged { root, taken: true }) = arranged else { continue };
+        if plans::attempts(layout, &id, Way::Back).map_err(unreadable)? > 0 {
+            found.push((id, root));
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,10 @@
+//! Finds the file that a path names for another process.
+
+use std::{io, path::Path};
+
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+
+pub(super) fn look_up(path: &Path, what: StatxFlags) -> io::Result<Statx> {
+    let flags = AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    Ok(statx(CWD, path, flags, what)?)
+}

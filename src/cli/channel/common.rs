@@ -1,0 +1,44 @@
+//! What the `channel` commands share.
+
+use std::{
+    io::{self, Write},
+    path::Path,
+};
+
+use crate::{
+    adapters::{
+        apt::set::installed_set,
+        channel::publisher::{Lifetimes, Publisher},
+        packages::this_system,
+    },
+    cli::error::CliError,
+    core::channel::release::Set,
+    observe::logging::chain,
+};
+
+/// The channel in a folder.
+pub(super) fn open(folder: &Path) -> Result<Publisher, CliError> {
+    Ok(Publisher::open(folder, Lifetimes::default())?)
+}
+
+/// What this machine runs, with a warning for what nobody else could install.
+pub(super) async fn this_machine() -> Result<Set, CliError> {
+    let system = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    let known = installed_set().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    let (packages, unknown) = known;
+    for package in unknown {
+        writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;
+    }
+    if packages.is_empty() {
+        let said = "the archives of this machine know none of its packages: apt-get update";
+        return Err(CliError::Failed(said.to_owned()));
+    }
+    let (distribution, arch) = system;
+    let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
+    Ok(Set { distribution: id, codename, arch, archives, packages, image: None })
+}
+
+pub(super) fn say(text: &str) -> Result<u8, CliError> {
+    io::stdout().write_all(text.as_bytes())?;
+    Ok(0)
+}

@@ -1,0 +1,37 @@
+//! Names with `*` in them.
+
+/// Whether `name` matches one of `globs` (`*` stands for any text).
+#[must_use]
+pub fn any_matches(globs: &[String], name: &str) -> bool {
+    globs.iter().any(|glob| matches(glob, name))
+}
+
+/// Whether `name` matches `glob` (`*` stands for any text).
+#[must_use]
+pub fn matches(glob: &str, name: &str) -> bool {
+    let Some((head, rest)) = glob.split_once('*') else { return glob == name };
+    let Some(tail) = name.strip_prefix(head) else { return false };
+    (0..=tail.len()).filter(|i| tail.is_char_boundary(*i)).any(|i| matches(rest, &tail[i..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_any_text() {
+        for (glob, name, expected) in [
+            ("web.service", "web.service", true),
+            ("web.service", "web-service", false),
+            ("web*.service", "web.service", true),
+            ("web*.service", "web-2.service", true),
+            ("web*.service", "web-2.socket", false),
+            ("*", "", true),
+            ("*a*b", "xaybzb", true),
+            ("a*b", "ab c", false),
+            ("*é", "café", true),
+        ] {
+            assert_eq!(matches(glob, name), expected, "{glob} {name}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Calls to the executor: their time limit, their answers and their errors.
+
+use std::{future::Future, time::Duration};
+
+use serde::de::DeserializeOwned;
+
+use crate::{dbus::error::reply, observe::logging::chain};
+
+/// Deadline of the quick verbs.
+pub(super) const QUICK: Duration = Duration::from_secs(120);
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = zbus::Result<T>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(answer) => answer.map_err(|error| said(&error)),
+        Err(_) => Err(format!("the executor did not answer within {} s", limit.as_secs())),
+    }
+}
+
+/// The executor does not know what it was asked: it is one from before an upgrade, and still there.
+pub(super) fn is_unknown(error: &zbus::Error) -> bool {
+    matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownMethod"))
+}
+
+/// What an error reply says; its own text is enough.
+pub(super) fn said(error: &zbus::Error) -> String {
+    reply(error).map_or_else(|| chain(error), |(_, text)| text)
+}
+
+pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    serde_json::from_str(text)
+        .map_err(|error| format!("the executor's answer is not understood: {error}"))
+}

@@ -1,0 +1,173 @@
+//! What each effect's task has to work with.
+
+use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
+
+use tokio::sync::{Mutex, mpsc::UnboundedSender};
+use tracing::warn;
+
+use crate::{
+    adapters::{
+        lock::{SlotStore, StoreError},
+        network, node,
+        systemd::Systemd,
+    },
+    config::settings::{Canary, Channel, Download, Metered},
+    core::{
+        cycle::{event::Outcome, hook::Point},
+        lock::semaphore::Views,
+        packages::plan::PlanId,
+        reboot::stale::Report,
+    },
+    daemon::{canary::Told, hooks, input::Input, omaha::Omaha, publisher::Publisher},
+    dbus::executor::{Cycle, ExecutorProxy},
+    observe::logging::chain,
+};
+
+/// Deadline of verifying a stage and asking for a reboot (a whole point release on a slow disk).
+pub(super) const READY: Duration = Duration::from_secs(600);
+
+/// Between two looks at how far work has come.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Between two tries to learn whether a member of etcd runs on this node.
+const ASK_AGAIN: Duration = Duration::from_secs(2);
+
+/// What every effect may use.
+pub(super) struct Context {
+    pub(super) bus: zbus::Connection,
+    pub(super) inputs: UnboundedSender<Input>,
+    pub(super) publisher: Publisher,
+    pub(super) store: Arc<SlotStore>,
+    pub(super) node: String,
+    pub(super) name: String,
+    pub(super) nonce: String,
+    pub(super) canary: Canary,
+    pub(super) channel: Option<Channel>,
+    pub(super) download: Download,
+    pub(super) state_dir: PathBuf,
+    pub(super) told: Told,
+    pub(super) omaha: Omaha,
+    /// Whether images are to be pulled.
+    pub(super) pull: bool,
+    /// Held while they are.
+    pub(super) pulling: Arc<Mutex<()>>,
+    /// What hooks are told.
+    pub(super) cycle: Cycle,
+    /// The groups this node is in.
+    pub(super) groups: Vec<String>,
+    /// Every group this node may hold a slot of.
+    pub(super) lock_groups: Vec<String>,
+}
+
+pub(super) type Answer = Result<Outcome, String>;
+
+impl Context {
+    /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
+    /// carries one. While that cannot be told it does not queue; `seen` hears why.
+    pub(super) async fn turn_groups(
+        &self,
+        seen: &impl Fn(Result<Views, StoreError>),
+    ) -> Vec<String> {
+        loop {
+            let here = match node::addresses() {
+                Ok(addresses) => self.store.member_here(&addresses).await,
+                Err(error) => Err(chain(&error)),
+            };
+            match here {
+                Ok(true) => return self.lock_groups.clone(),
+                Ok(false) => return self.groups.clone(),
+                Err(what) => seen(Err(StoreError::Unreachable { what })),
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// Where this node is a canary.
+    pub(super) async fn tell_followers(&self) {
+        if self.canary.publish {
+            let systemd = Systemd::new(self.bus.clone());
+            let who = (self.node.as_str(), self.name.as_str());
+            let losses = self.publisher.losses();
+            self.told.tell(&self.store, &systemd, &self.groups, who, losses).await;
+        }
+    }
+
+    /// What uses old files is shown; nothing is decided by it here.
+    pub(super) fn show(&self, stale: Option<Report>) {
+        if let Some(report) = stale {
+            let _ = self.inputs.send(Input::Stale(report));
+        }
+    }
+
+    /// Does work on a plan, while people can see how far it has come. What cannot be seen is left out.
+    pub(super) async fn watched<T>(
+        &self,
+        executor: &ExecutorProxy<'_>,
+        plan: &PlanId,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let watch = async {
+            loop {
+                tokio::time::sleep(LOOK).await;
+                let said = executor.progress(plan.as_str()).await.unwrap_or_default();
+                if let Ok(progress) = serde_json::from_str(&said) {
+                    let _ = self.inputs.send(Input::Progress(progress));
+                }
+            }
+        };
+        let done = tokio::select! {
+            done = work => done,
+            never = watch => never,
+        };
+        let _ = self.inputs.send(Input::Progress(None));
+        done
+    }
+
+    /// Has the hooks of a point run; answers with why one of them says no.
+    pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, String> {
+        hooks::run(&self.executor().await?, point, &self.cycle).await
+    }
+
+    /// Hooks may tell people, or collect what they find. Nothing depends on them.
+    pub(super) async fn tell_of_failure(&self) {
+        if let Err(why) = self.hooks(Point::OnFailure).await {
+            warn!("the hooks for a failure are not run: {why}");
+        }
+    }
+
+    /// Why nothing is to be fetched now, if the connection says so.
+    pub(super) async fn metered(&self) -> Option<String> {
+        if self.download.on_metered == Metered::Go {
+            return None;
+        }
+        let said = match network::is_metered(&self.bus).await {
+            Ok(false) => return None,
+            Ok(true) => "the connection is metered".to_owned(),
+            Err(why) => format!("whether the connection is metered cannot be told: {why}"),
+        };
+        Some(format!("{said} (download.on_metered is \"wait\")"))
+    }
+
+    pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, String> {
+        ExecutorProxy::new(&self.bus).await.map_err(|error| chain(&error))
+    }
+}
+
+/// An admin may have taken the slot away. A store that cannot be asked changes nothing: what it
+/// granted outlives its own absence. FleetLock has no way to ask.
+pub(super) async fn still_held(context: &Context) -> Result<(), String> {
+    if matches!(*context.store, SlotStore::FleetLock(_)) {
+        return Ok(());
+    }
+    match context.store.held(&context.groups, &context.node, &context.nonce).await {
+        Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
+        Ok(None) => Err("the slot was taken away (rebootctl unlock)".to_owned()),
+        Err(error) => Err(chain(&error)),
+    }
+}
+
+pub(super) async fn flushed(publisher: &Publisher) -> Result<(), String> {
+    tokio::time::timeout(Duration::from_secs(15), publisher.flushed())
+        .await
+        .map_err(|_| "this node's record could not be published in the lock store".to_owned())
+}

@@ -1,0 +1,15 @@
+//! The file that says which containers are being recreated.
+
+use crate::{
+    adapters::state_file,
+    core::container_images::recreate::{Journal, SCHEMA},
+    executor::{context::Context, error::WorkloadError},
+};
+
+pub(crate) fn read(context: &Context) -> Result<Journal, WorkloadError> {
+    Ok(state_file::read(&context.recreated, SCHEMA)?.unwrap_or_default())
+}
+
+pub(crate) fn write(context: &Context, journal: &Journal) -> Result<(), WorkloadError> {
+    Ok(state_file::write(&context.recreated, journal)?)
+}

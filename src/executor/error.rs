@@ -1,0 +1,78 @@
+//! Why a method of the executor has failed.
+
+use crate::adapters::{
+    containers::ContainerError,
+    kexec::KexecError,
+    node::NodeError,
+    packages::PackageError,
+    stale::LookError,
+    state_file::StateFileError,
+    systemd::{
+        SystemdError,
+        boot::{BootError, BootIdError},
+    },
+};
+
+/// Why recording, restoring, verifying or rebooting did not work.
+#[derive(Debug, thiserror::Error)]
+pub enum WorkloadError {
+    /// The boot id.
+    #[error(transparent)]
+    BootId(#[from] BootIdError),
+    /// The boot we are in.
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    /// systemd or logind.
+    #[error(transparent)]
+    Systemd(#[from] SystemdError),
+    /// The next kernel.
+    #[error(transparent)]
+    Kexec(#[from] KexecError),
+    /// What uses old files.
+    #[error(transparent)]
+    Stale(#[from] LookError),
+    /// The plan.
+    #[error(transparent)]
+    Plan(#[from] PackageError),
+    /// A container engine.
+    #[error(transparent)]
+    Containers(#[from] ContainerError),
+    /// Who this node is.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// What a hook is to be told.
+    #[error("what hooks are told cannot be written")]
+    Document(#[source] serde_json::Error),
+    /// What runs.
+    #[error("the processes cannot be seen")]
+    Processes(#[source] std::io::Error),
+    /// A file of ours.
+    #[error(transparent)]
+    Record(#[from] StateFileError),
+    /// What a user runs.
+    #[error("what {user} runs without root cannot be seen: {why}")]
+    User {
+        /// Whose.
+        user: String,
+        /// Why not.
+        why: String,
+    },
+    /// A registry has sent something else than it was asked for.
+    #[error("{name} is not there after it was pulled")]
+    NoImage {
+        /// Repository and digest.
+        name: String,
+    },
+    /// Names of images are being moved.
+    #[error("images are being pulled: ask again when that has ended")]
+    Pulling,
+    /// An upgrade of the distribution is not done.
+    #[error("{0}")]
+    Upgrade(String),
+    /// A slot could not be written.
+    #[error("{0}")]
+    Slots(String),
+    /// Checks of the admin's own cannot be made: without them nothing is begun.
+    #[error("{0}")]
+    Checks(String),
+}

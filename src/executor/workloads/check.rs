@@ -1,0 +1,58 @@
+//! One of the admin's checks, ready to be run.
+
+use std::time::Duration;
+
+use crate::{
+    config::probes::Probe,
+    core::workloads::check::{Answer, Finding},
+};
+
+/// One check to be made.
+pub(crate) enum Check {
+    /// A program.
+    Program(Program),
+    /// A probe.
+    Probe(Probe),
+    /// Whether boot-complete.target is reached.
+    BootComplete,
+    /// One that cannot be made, and why.
+    Unable(Finding),
+}
+
+/// A program that says by its exit status how the node is.
+pub(crate) struct Program {
+    /// `check 10-disk.sh`
+    pub name: String,
+    /// Whether it counts.
+    pub required: bool,
+    /// `lockkeeper-check-10-disk.sh.service`
+    pub unit: String,
+    /// The whole path, and arguments.
+    pub argv: Vec<String>,
+    /// It may take this long.
+    pub limit: Duration,
+}
+
+/// A check by a program; by none, where it may not be executed.
+pub(crate) fn program_check(
+    name: String,
+    required: bool,
+    unit: String,
+    argv: Result<Vec<String>, String>,
+    limit: Duration,
+) -> Check {
+    match argv {
+        Ok(argv) => Check::Program(Program { name, required, unit, argv, limit }),
+        Err(why) => cannot_run(name, required, &why),
+    }
+}
+
+/// A check that may not be executed.
+pub(crate) fn cannot_run(name: String, required: bool, why: &str) -> Check {
+    let text = format!("{name} cannot be run: {why}");
+    unable(name, required, text)
+}
+
+pub(super) fn unable(name: String, required: bool, text: String) -> Check {
+    Check::Unable(Finding { name, required, answer: Answer::Unable(text) })
+}

@@ -1,0 +1,127 @@
+//! Which file uses which. A name that is re-exported counts for the file that defines it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regex::Regex;
+
+/// A path from the crate's root: `core::time::Now` is `["core", "time", "Now"]`.
+pub type Name = Vec<String>;
+
+/// The files that each file uses.
+pub type Graph = BTreeMap<Name, BTreeSet<Name>>;
+
+/// `files` has the code of each module, without comments and tests.
+pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
+    let import = Regex::new(r"(?m)^ *(?:pub(?:\([^)]*\))? )?use ([^;]+);|pub\(in [^)]*\)").unwrap();
+    let path = Regex::new(r"(?-u)(\.\.|\.)?(\w+(?:::\w+)*)").unwrap();
+    let mut imported = BTreeMap::new();
+    for (file, code) in files {
+        for tree in import.captures_iter(code).filter_map(|found| found.get(1)) {
+            for (alias, target) in leaves(tree.as_str()) {
+                imported.insert((file.clone(), alias), target);
+            }
+        }
+    }
+    let tree = Tree { files, imported };
+    let used = |file: &Name, code: &str| -> BTreeSet<Name> {
+        let body = import.replace_all(code, "");
+        let paths = path.captures_iter(&body);
+        paths
+            .filter(|found| found.get(1).is_none_or(|dots| dots.as_str() == ".."))
+            .filter_map(|found| tree.home(file, &words(&found[2])))
+            .filter(|home| home != file)
+            .collect()
+    };
+    files.iter().map(|(file, code)| (file.clone(), used(file, code))).collect()
+}
+
+/// One circle, if there is any: each file uses the next, and the last is the first again.
+pub fn circle(mut graph: Graph) -> Option<Vec<String>> {
+    // A file that uses none of the remaining ones is in no circle.
+    loop {
+        let remaining: BTreeSet<Name> = graph.keys().cloned().collect();
+        graph.retain(|_, used| !used.is_disjoint(&remaining));
+        if graph.len() == remaining.len() {
+            break;
+        }
+    }
+    let mut walk = vec![graph.keys().next()?];
+    loop {
+        let next = graph[*walk.last()?].iter().find(|file| graph.contains_key(*file))?;
+        let seen = walk.iter().position(|file| *file == next);
+        walk.push(next);
+        if let Some(start) = seen {
+            return Some(walk[start..].iter().map(|file| file.join("::")).collect());
+        }
+    }
+}
+
+struct Tree<'a> {
+    files: &'a BTreeMap<Name, String>,
+    /// What a name stands for in a file, as its `use` spells it.
+    imported: BTreeMap<(Name, String), Name>,
+}
+
+impl Tree<'_> {
+    /// The file that defines the item which `path` names in `file`. `None` for a module.
+    fn home(&self, file: &[String], path: &[String]) -> Option<Name> {
+        let (first, rest) = path.split_first()?;
+        let child = [file, &path[..1]].concat();
+        let import = self.imported.get(&(file.to_vec(), first.clone()));
+        match first.as_str() {
+            "crate" => self.home(&[], rest),
+            "super" => self.home(file.split_last()?.1, rest),
+            "self" => self.home(file, rest),
+            _ if self.files.contains_key(&child) => self.home(&child, rest),
+            _ => match import.filter(|target| target[0] != *first) {
+                Some(target) => self.home(file, &[target, rest].concat()),
+                None => Some(file.to_vec()),
+            },
+        }
+    }
+}
+
+fn words(path: &str) -> Name {
+    path.split("::").map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+/// The names that a `use` brings in, each with its whole path.
+fn leaves(tree: &str) -> Vec<(String, Name)> {
+    let (mut open, mut found) = (Vec::new(), Vec::new());
+    for piece in tree.split_inclusive(['{', '}', ',']) {
+        let text = piece.trim_end_matches(['{', '}', ',']).trim();
+        if piece.ends_with('{') {
+            open.push(words(text));
+        } else if !text.is_empty() {
+            let (path, alias) = text.split_once(" as ").map_or((text, None), |(p, a)| (p, Some(a)));
+            let mut whole = [open.concat(), words(path)].concat();
+            whole.retain(|word| word != "self");
+            found.push((alias.unwrap_or(whole.last().unwrap()).to_owned(), whole));
+        }
+        if piece.ends_with('}') {
+            open.pop();
+        }
+    }
+    found
+}
+
+#[test]
+fn a_circle_is_found_however_it_is_spelled() {
+    let circle_with = |back: &str| {
+        let files = [
+            ("a", "pub use one::One;\npub use two::Two;"),
+            ("a::one", "use super::Two;\npub struct One(Two);"),
+            ("a::two", back),
+        ];
+        circle(graph(&files.map(|(name, code)| (words(name), code.to_owned())).into()))
+    };
+    assert_eq!(circle_with("pub struct Two { one: u8 }"), None);
+    for back in [
+        "fn f(_: crate::a::one::One) {}",
+        "use super::One;\nfn f(_: One) {}",
+        "use crate::{a::{one::{self}}};\nfn f(_: one::One) {}",
+        "use super::one::One as First;\nfn f(_: First) {}",
+    ] {
+        assert_eq!(circle_with(back).unwrap(), ["a::one", "a::two", "a::one"], "{back}");
+    }
+}
