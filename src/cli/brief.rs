@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    core::{cycle::verdict::Verdict, packages::choice::upgrade::NEW_RELEASE},
+    core::cycle::verdict::{Verdict, Word},
     dbus::agent::StatusDoc,
 };
 
@@ -23,24 +23,24 @@ pub fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         "failed" | "undoing" => why.text.clone(),
         phase => format!("an update or reboot is under way ({phase}): {}", why.text),
     });
-    let said = |code: &str| {
+    let said = |word: Word| {
         let all = [why].into_iter().chain(&doc.also);
-        all.filter(move |verdict| verdict.code == code).map(|verdict| verdict.text.clone()).next()
+        all.filter(move |verdict| verdict.is(word)).map(|verdict| verdict.text.clone()).next()
     };
     // Where it stands below, once is enough.
     let waits = [
-        NEW_RELEASE,
-        "packages-broken",
-        "update-waits",
-        "security-waits",
-        "source-silent",
-        "no-room",
+        Word::NewRelease,
+        Word::PackagesBroken,
+        Word::UpdateWaits,
+        Word::SecurityWaits,
+        Word::SourceSilent,
+        Word::NoRoom,
     ]
     .map(said);
     // A check may fail for a while.
     let long = |verdict: &&Verdict| {
         let since = verdict.since.is_some_and(|since| now.duration_since(since) > DAY);
-        since && ["check-failed", "stage-failed"].contains(&verdict.code.as_str())
+        since && matches!(verdict.word(), Some(Word::CheckFailed | Word::StageFailed))
     };
     let failing = [why]
         .into_iter()
@@ -56,21 +56,21 @@ pub fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         .filter(|_| is_at_rest)
         .map(|reasons| format!("a reboot is pending ({reasons}), and not made yet: {}", why.text));
     // The verdict of who is in the queue says so itself.
-    let halts = doc.locks.iter().filter(|_| why.code != "halted" && doc.phase != "failed");
+    let halts = doc.locks.iter().filter(|_| !why.is(Word::Halted) && doc.phase != "failed");
     let halts = halts.filter_map(|lock| {
         let halt = lock.halt.as_ref()?;
         Some(format!("group {} is halted by {}: {}", lock.group, halt.by, halt.reason))
     });
-    let halted = (why.code == "halted" && reboot.is_none()).then(|| why.text.clone());
+    let halted = (why.is(Word::Halted) && reboot.is_none()).then(|| why.text.clone());
     let waits = waits.into_iter().flatten().chain(failing).filter(|_| is_at_rest);
     let waits = waits.filter(|text| !reboot.as_ref().is_some_and(|reboot| reboot.contains(text)));
     let waits: Vec<String> = waits.collect();
-    let lines = said("disk-full")
+    let lines = said(Word::DiskFull)
         .into_iter()
         .chain(under_way)
         .chain(halted)
         .chain(halts)
-        .chain(said("denied"))
+        .chain(said(Word::Denied))
         .chain(waits);
     let lines = lines.chain(reboot);
     lines.take(2).map(|text| line(&text)).collect()
@@ -89,10 +89,7 @@ fn line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        core::{cycle::verdict::Word, lock::semaphore::Halt},
-        dbus::agent::LockDoc,
-    };
+    use crate::{core::lock::semaphore::Halt, dbus::agent::LockDoc};
 
     fn brief(doc: &StatusDoc) -> String {
         super::brief(doc, Timestamp::UNIX_EPOCH)

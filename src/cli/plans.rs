@@ -6,9 +6,12 @@ use jiff::Timestamp;
 
 use super::render::{line, table};
 use crate::{
-    core::packages::{
-        choice::KeptBack,
-        plan::{PackageChange, Plan, SystemImage},
+    core::{
+        cycle::verdict::Word,
+        packages::{
+            choice::KeptBack,
+            plan::{PackageChange, Plan, SystemImage},
+        },
     },
     dbus::{
         agent::{StatusDoc, SupplyDoc},
@@ -20,7 +23,7 @@ use crate::{
 #[must_use]
 pub fn not_looked(status: &StatusDoc) -> Option<&'static str> {
     let known = status.last_check.is_some() || status.staged.is_some();
-    let begun = status.verdict.code != "not-checked";
+    let begun = !status.verdict.is(Word::NotChecked);
     match (known, begun) {
         (true, _) => None,
         (false, false) => Some("nothing was looked for yet: `rebootctl check` does it now\n"),

@@ -36,9 +36,6 @@ use crate::{
     },
 };
 
-/// Why the admin of a node keeps a package as it is ([`Objection`](crate::core::packages::choice::Objection)).
-const ADMINS: [&str; 4] = ["held", "pinned", "denied", "not-allowed"];
-
 /// Where the agent puts what it has fetched, on an installed system.
 pub const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
 
@@ -268,7 +265,7 @@ impl Following {
             let is_it = |kept: &&KeptBack| {
                 self.allowed.is_same(&format!("{}:{}", kept.name, kept.arch), package)
             };
-            kept.iter().find(is_it).is_some_and(|kept| ADMINS.contains(&kept.why.code.as_str()))
+            kept.iter().find(is_it).is_some_and(|kept| kept.why.code.is_by_admin())
         };
         let back = self.allowed.leads_back();
         let missing = |lack: &Lack<'_>| {

@@ -185,7 +185,7 @@ async fn a_kernel_that_a_module_is_not_built_for_is_left_out_alone_and_the_hook_
 
     let report = check(&system.layout).await.unwrap();
     assert_eq!(report.plan.as_ref().map(changes).unwrap_or_default(), ["app 1.0 1.1"]);
-    let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, &*k.why.code)).collect();
+    let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, k.why.code.as_str())).collect();
     assert_eq!(kept, [("linux-image-99-lab", "failed"), ("linux-image-lab", "needs")]);
     let why = &report.kept_back[0].why.text;
     assert!(why.contains("dkms exited with return code 11"), "{why}");

@@ -4,10 +4,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use lockkeeper::{
-    adapters::{
-        apt::simulation::{self, Simulation},
-        packages,
-    },
+    adapters::apt::simulation::{self, Simulation},
     config::settings::Packages,
     core::packages::choice::Origins,
     dbus::executor::CheckReport,
@@ -262,7 +259,7 @@ async fn a_security_update_that_does_not_come_by_itself_is_known_as_one() {
     usual.system.add("security", &security);
     let report = usual.check().await.unwrap();
     let kept = report.kept_back.iter();
-    let kept: Vec<_> = kept.map(|k| (&*k.name, &*k.why.code, k.leaves_a_hole())).collect();
+    let kept: Vec<_> = kept.map(|k| (&*k.name, k.why.code.as_str(), k.leaves_a_hole())).collect();
     assert_eq!(kept, [("base", "removes", true)], "{report:?}");
 }
 

@@ -21,7 +21,7 @@ use lockkeeper::{
             rollout::Rollout,
         },
         packages::{
-            choice::Origins,
+            choice::{Code, Origins},
             plan::{Plan, SystemImage},
         },
     },
@@ -197,7 +197,7 @@ fn runs(report: &Report) -> Option<String> {
 
 /// `name version: why` of what is kept back by the release.
 fn kept(report: &CheckReport) -> Vec<String> {
-    let by_release = report.kept_back.iter().filter(|kept| kept.why.code == "release");
+    let by_release = report.kept_back.iter().filter(|kept| kept.why.code == Code::Release);
     by_release.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect()
 }
 

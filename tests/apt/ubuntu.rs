@@ -67,7 +67,7 @@ async fn every_security_update_is_taken_though_another_archive_has_the_same_file
         let plan = report.plan.unwrap_or_else(|| panic!("{origins:?}: {:?}", report.kept_back));
         assert_eq!(changes(&plan), ["fixed 1.0 1.1"], "{origins:?}");
         let kept: Vec<_> =
-            report.kept_back.iter().map(|kept| (&*kept.name, &*kept.why.code)).collect();
+            report.kept_back.iter().map(|kept| (&*kept.name, kept.why.code.as_str())).collect();
         assert_eq!(kept, [("better", "origin")]);
     }
     // Other bytes under the same version are not what was wanted.

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use lockkeeper::{
     adapters::{apt::upgrade, packages},
-    core::packages::choice::{Origins, upgrade::NEW_RELEASE},
+    core::packages::choice::{Code, Origins},
     dbus::executor::CheckReport,
 };
 
@@ -30,7 +30,7 @@ fn all(version: &str) -> [Package; 3] {
 async fn found(system: &System, origins: Origins) -> (Vec<String>, String) {
     let report = check_by(&system.layout, |packages| packages.origins = origins).await.unwrap();
     let CheckReport { plan, kept_back, .. } = report;
-    let mut too_new = kept_back.into_iter().filter(|kept| kept.why.code == NEW_RELEASE);
+    let mut too_new = kept_back.into_iter().filter(|kept| kept.why.code == Code::NewRelease);
     let text = too_new.next().map(|kept| kept.why.text).unwrap_or_default();
     (plan.as_ref().map(changes).unwrap_or_default(), text)
 }

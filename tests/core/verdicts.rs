@@ -20,7 +20,7 @@ use lockkeeper::core::{
     },
     doctor::{Agent, Facts, Finding, Waits, examine, in_trouble},
     lock::semaphore::{Halt, Holder, Slots, SlotsView},
-    packages::choice::{KeptBack, Objection, upgrade::NEW_RELEASE},
+    packages::choice::{Code, KeptBack, Objection},
     reboot::reboots::Arrival,
     time::{Mono, Now},
     window::{Freeze, Schedule},
@@ -93,7 +93,7 @@ fn too_new() -> KeptBack {
         arch: "amd64".to_owned(),
         installed: Some("12.4".to_owned()),
         version: "13.8".to_owned(),
-        why: Objection::new(NEW_RELEASE, "an upgrade from bookworm to trixie"),
+        why: Objection::new(Code::NewRelease, "an upgrade from bookworm to trixie"),
         security: false,
     }
 }
@@ -129,10 +129,10 @@ fn idle_cases() -> Vec<Case> {
     let mut upgraded = checked.clone();
     upgraded.supply.kept_back = vec![too_new()];
     let mut full = checked.clone();
-    let why = Objection::new("space", "/boot has no room for it");
+    let why = Objection::new(Code::Space, "/boot has no room for it");
     full.supply.kept_back = vec![KeptBack { why, ..too_new() }];
     let mut holed = checked.clone();
-    let why = Objection::new("removes", "it would have php7 removed");
+    let why = Objection::new(Code::Removes, "it would have php7 removed");
     holed.supply.kept_back = vec![KeptBack { why, security: true, ..too_new() }];
     holed.supply.hole_since = Some(wall(NIGHT));
     vec![

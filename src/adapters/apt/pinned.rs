@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     adapters::{deb_version, layout::Layout},
-    core::packages::choice::{KeptBack, Objection},
+    core::packages::choice::{Code, KeptBack, Objection},
 };
 
 /// What would be an update if nobody had said anything about the package, and is none. Pins on whole
@@ -36,7 +36,7 @@ pub(super) async fn find(layout: &Layout) -> Result<Vec<KeptBack>, AptError> {
             arch: have.arch.clone(),
             installed: Some(have.version.clone()),
             version: version.to_owned(),
-            why: Objection::new("pinned", text),
+            why: Objection::new(Code::Pinned, text),
             security: false,
         })
     };

@@ -17,7 +17,7 @@ use crate::{
     core::{
         channel::allowed::Allowed,
         packages::{
-            choice::{Candidate, Objection, Rules},
+            choice::{Candidate, Code, Objection, Rules},
             plan::PackageChange,
         },
     },
@@ -162,7 +162,7 @@ async fn refused(
             let text = "apt would install an older version";
             let same = |p: &&Install| (&p.name, &p.arch) == (&install.name, &install.arch);
             let pinned = search.all.installs.iter().find(same).is_some_and(Install::is_downgrade);
-            (pinned || install.is_downgrade()).then(|| Objection::new("downgrade", text))
+            (pinned || install.is_downgrade()).then(|| Objection::new(Code::Downgrade, text))
         };
         let back = rules.release.as_ref().is_some_and(Allowed::leads_back);
         let older = || older().filter(|_| !back);

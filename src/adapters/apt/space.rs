@@ -22,7 +22,7 @@ use crate::{
         },
     },
     core::packages::{
-        choice::{Objection, SPACE},
+        choice::{Code, Objection},
         plan::{PackageChange, Plan},
     },
 };
@@ -212,7 +212,7 @@ fn objection(
         Scarce::Inodes => format!("{files} inodes"),
     };
     let (mount, remedies) = (lack.mount.display(), and(remedies));
-    Objection::new(SPACE, format!("{mount} has no room for it: it takes {much}{remedies}"))
+    Objection::new(Code::Space, format!("{mount} has no room for it: it takes {much}{remedies}"))
 }
 
 /// What stages take that a new one replaces.

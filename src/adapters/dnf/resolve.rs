@@ -15,7 +15,7 @@ use crate::{
     },
     config::settings::Removals,
     core::packages::{
-        choice::{Candidate, KeptBack, Objection, Origins, Release, Rules},
+        choice::{Candidate, Code, KeptBack, Objection, Origins, Release, Rules},
         plan::{PackageChange, Plan},
     },
 };
@@ -144,11 +144,11 @@ async fn refused(
         };
         let promise = || {
             if found.downgrades.contains(row) {
-                return Some(Objection::new("downgrade", "dnf would install an older version"));
+                return Some(Objection::new(Code::Downgrade, "dnf would install an older version"));
             }
             let gone = row.replaces.join(", ");
             let text = format!("it would have {gone} removed");
-            (!gone.is_empty()).then(|| Objection::new("removes", text))
+            (!gone.is_empty()).then(|| Objection::new(Code::Removes, text))
         };
         rules.objection(candidate).or_else(promise).map(|why| (row.clone(), why))
     };
@@ -227,16 +227,16 @@ impl Search {
     fn reason(&self, offer: &Offer) -> Objection {
         let among = |mut rows: std::slice::Iter<'_, Row>| rows.any(|row| is_of(offer, row));
         if among(self.all.skips.iter()) {
-            return Objection::new("unmet", "what it depends on cannot be had");
+            return Objection::new(Code::Unmet, "what it depends on cannot be had");
         }
         if !self.all.comes().any(|row| is_of(offer, row)) {
             let text = "dnf is told to leave it (excludepkgs, dnf versionlock, or a module)";
-            return Objection::new("held", text);
+            return Objection::new(Code::Held, text);
         }
         if self.security && !among(self.found.skips.iter()) {
-            return Objection::new("origin", "no advisory on security names it");
+            return Objection::new(Code::Origin, "no advisory on security names it");
         }
-        Objection::new("needs", "it needs a package that is kept back")
+        Objection::new(Code::Needs, "it needs a package that is kept back")
     }
 }
 

@@ -14,10 +14,7 @@ use super::{
 };
 use crate::core::{
     lock::semaphore::{Holder, SlotsView, Views},
-    packages::{
-        choice::{SPACE, faulty::FAULTY, upgrade::NEW_RELEASE},
-        plan::PlanId,
-    },
+    packages::{choice::Code, plan::PlanId},
     reboot::reboots::answered,
     time::Now,
     workloads::health::Evidence,
@@ -383,7 +380,7 @@ fn refused(state: &State) -> Option<Verdict> {
 
 /// Packages that could not be installed, and are left out.
 fn faulty(state: &State) -> Option<Verdict> {
-    let faulty = state.supply.kept_back.iter().filter(|kept| kept.why.code == FAULTY);
+    let faulty = state.supply.kept_back.iter().filter(|kept| kept.why.code == Code::Failed);
     let each: Vec<String> =
         faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
     let text = format!("an update waits: {}", each.join("; "));
@@ -408,13 +405,13 @@ fn denied(state: &State) -> impl Iterator<Item = Verdict> {
 /// Somebody upgrades this machine to another release of its distribution.
 fn upgrade(state: &State) -> Option<Verdict> {
     let why = state.supply.kept_back.iter().map(|kept| &kept.why);
-    let why = why.into_iter().find(|why| why.code == NEW_RELEASE)?;
+    let why = why.into_iter().find(|why| why.code == Code::NewRelease)?;
     Some(Verdict::new(Word::NewRelease, &why.text))
 }
 
 /// Updates stay behind until somebody makes room.
 fn no_room(state: &State) -> Option<Verdict> {
-    let mut kept = state.supply.kept_back.iter().filter(|kept| kept.why.code == SPACE);
+    let mut kept = state.supply.kept_back.iter().filter(|kept| kept.why.code == Code::Space);
     let first = kept.next()?;
     let more = match kept.count() {
         0 => String::new(),

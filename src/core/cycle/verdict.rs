@@ -156,6 +156,12 @@ impl Verdict {
         Word::ALL.iter().copied().find(|word| word.code() == self.code)
     }
 
+    /// Whether it has this word.
+    #[must_use]
+    pub fn is(&self, word: Word) -> bool {
+        self.code == word.code()
+    }
+
     /// The same verdict with a time.
     #[must_use]
     pub fn since(mut self, at: Timestamp) -> Self {

@@ -7,7 +7,7 @@ use crate::{
         apt::{AptError, apt_get, hidden, simulation},
         layout::Layout,
     },
-    core::packages::choice::{KeptBack, Objection},
+    core::packages::choice::{Code, KeptBack, Objection},
 };
 
 /// At most so many are asked for: each may take a second.
@@ -21,9 +21,8 @@ pub(crate) async fn say_more(
     hiding: bool,
     needed: &BTreeMap<String, &'static str>,
 ) -> Result<(), AptError> {
-    let about_others =
-        |entry: &KeptBack| matches!(entry.why.code.as_str(), "needs" | "removes" | "unmet");
-    let places: Vec<usize> = (0..kept.len()).filter(|place| about_others(&kept[*place])).collect();
+    let places: Vec<usize> =
+        (0..kept.len()).filter(|place| kept[*place].why.code.is_about_others()).collect();
     for place in places.into_iter().take(MOST) {
         let said = ask(layout, &kept[place], hiding).await?;
         if removes_nothing(&kept[place], &said) {
@@ -58,9 +57,7 @@ async fn ask(layout: &Layout, entry: &KeptBack, hiding: bool) -> Result<Said, Ap
 
 /// Was it blamed for what another update would have removed?
 fn removes_nothing(entry: &KeptBack, said: &Said) -> bool {
-    entry.why.code == "removes"
-        && entry.why.text != REMOVED
-        && matches!(said, Said::Removes(names) if names.is_empty())
+    entry.why.code == Code::Removes && matches!(said, Said::Removes(names) if names.is_empty())
 }
 
 /// The reason of an entry; `None` where apt's answer does not fit what is known already.
@@ -74,14 +71,15 @@ fn why(
         let name = name.split(':').next().unwrap_or(name);
         needed.get(name).map(|why| format!("; of {name}, {why}"))
     };
-    match (entry.why.code.as_str(), said) {
+    match (&entry.why.code, said) {
         (code, Said::Removes(names)) if !names.is_empty() => {
             let because: String = names.iter().filter_map(why_not).collect();
             let text = format!("it would have {} removed{because}", names.join(", "));
-            (code != "needs" || !because.is_empty()).then(|| Objection::new("removes", text))
+            (*code != Code::Needs || !because.is_empty())
+                .then(|| Objection::new(Code::Removes, text))
         }
-        (code @ ("needs" | "unmet"), Said::Needs(needs)) if !needs.is_empty() => {
-            Some(Objection::new(code, because(&needs, others)))
+        (code @ (Code::Needs | Code::Unmet), Said::Needs(needs)) if !needs.is_empty() => {
+            Some(Objection::new(code.clone(), because(&needs, others)))
         }
         _ => None,
     }
@@ -111,7 +109,8 @@ fn because(needs: &[String], others: &[KeptBack]) -> String {
         let needed = needs.split_once(": ").and_then(|(_, rest)| rest.split([' ', ':']).next());
         others.iter().find(|other| Some(other.name.as_str()) == needed)
     };
-    let by_itself = |needs: &&String| kept(needs).is_some_and(|other| other.why.code != "needs");
+    let by_itself =
+        |needs: &&String| kept(needs).is_some_and(|other| other.why.code != Code::Needs);
     let missing = |needs: &&String| !needs.ends_with("it is not going to be installed");
     let cause = needs.iter().find(by_itself).or_else(|| needs.iter().find(missing));
     let Some(cause) = cause.or_else(|| needs.first()) else { return String::new() };
@@ -121,16 +120,13 @@ fn because(needs: &[String], others: &[KeptBack]) -> String {
     }
 }
 
-/// The sentence about what another update is in the way of.
-pub(crate) const REMOVED: &str = "another update would have it removed";
-
 /// apt-get upgrade does not do without what is recommended anew.
 pub(crate) fn recommends(name: &str) -> Objection {
     let text = format!(
         "what it recommends, or what it needs does, cannot be had; `apt-get install {name}` takes it \
          without that"
     );
-    Objection::new("unmet", text)
+    Objection::new(Code::Unmet, text)
 }
 
 #[cfg(test)]
@@ -143,7 +139,7 @@ mod tests {
                         beta : Depends: delta (>= 2) but 1.0 is to be installed\n \
                         gamma : Depends: nowhere but it is not installable\nE: Unable\n";
 
-    fn kept(name: &str, code: &str, text: &str) -> KeptBack {
+    fn kept(name: &str, code: Code, text: &str) -> KeptBack {
         KeptBack {
             name: name.to_owned(),
             arch: "all".to_owned(),
@@ -156,8 +152,8 @@ mod tests {
 
     #[test]
     fn what_is_needed_is_told_with_why_it_is_not_there() {
-        let delta = kept("delta", "held", "it is on hold");
-        let beta = kept("beta", "needs", "?");
+        let delta = kept("delta", Code::Held, "it is on hold");
+        let beta = kept("beta", Code::Needs, "?");
         let said = |name| Said::Needs(unmet(SAID, name));
         let none = BTreeMap::new();
         assert_eq!(
@@ -180,29 +176,29 @@ mod tests {
         let needs = unmet(said, "app");
         assert_eq!(needs.len(), 2, "{needs:?}");
         assert_eq!(because(&needs, &[]), "Depends: lib (>= 2) but 1 is to be installed");
-        let both = [kept("new", "needs", "?"), kept("lib", "held", "it is on hold")];
+        let both = [kept("new", Code::Needs, "?"), kept("lib", Code::Held, "it is on hold")];
         assert!(because(&needs, &both).ends_with("of lib, it is on hold"));
         assert_eq!(unmet(said, "other"), ["Depends: x but it is not installable"]);
     }
 
     #[test]
     fn an_answer_of_another_kind_changes_nothing() {
-        let removes = kept("a", "removes", "x");
+        let removes = kept("a", Code::Removes, "x");
         let none = BTreeMap::new();
         assert_eq!(why(&removes, Said::Needs(vec!["y".to_owned()]), &[], &none), None);
         assert_eq!(why(&removes, Said::Removes(Vec::new()), &[], &none), None);
-        let unmet = kept("a", "unmet", "x");
+        let unmet = kept("a", Code::Unmet, "x");
         let gone = || Said::Removes(vec!["b:i386".to_owned()]);
         let found = why(&unmet, gone(), &[], &none).unwrap();
         assert_eq!(
-            (found.code.as_str(), found.text.as_str()),
-            ("removes", "it would have b:i386 removed")
+            (found.code, found.text.as_str()),
+            (Code::Removes, "it would have b:i386 removed")
         );
-        let needs = kept("a", "needs", "x");
+        let needs = kept("a", Code::Needs, "x");
         assert_eq!(why(&needs, gone(), &[], &none), None);
         let needed = BTreeMap::from([("b".to_owned(), "the system needs it")]);
         let found = why(&unmet, gone(), &[], &needed).unwrap();
-        assert_eq!(found.code, "removes");
+        assert_eq!(found.code, Code::Removes);
         assert_eq!(found.text, "it would have b:i386 removed; of b, the system needs it");
     }
 }

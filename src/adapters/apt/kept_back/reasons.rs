@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::alone::{self, REMOVED, recommends};
+use super::alone::{self, recommends};
 use crate::{
     adapters::{
         apt::{
@@ -16,7 +16,7 @@ use crate::{
         layout::Layout,
     },
     config::settings::Phased,
-    core::packages::choice::{KeptBack, Objection, Rules},
+    core::packages::choice::{Code, KeptBack, Objection, Rules},
 };
 
 /// `name` and architecture.
@@ -36,7 +36,7 @@ pub(crate) async fn explain(
     for install in &search.all.installs {
         let package = name(install);
         if !taken.contains(&package) && !kept.contains_key(&package) {
-            let why = Objection::new("needs", "it needs a package that is kept back");
+            let why = Objection::new(Code::Needs, "it needs a package that is kept back");
             let entry = KeptBack {
                 name: install.name.clone(),
                 arch: install.arch.clone(),
@@ -131,7 +131,7 @@ async fn by_apt(
     };
     let phase = || {
         let text = "the update is phased, and this machine's turn has not come";
-        Objection::new("phased", text)
+        Objection::new(Code::Phased, text)
     };
     let left = |have: &Installed, why| {
         let candidate = known.candidate(&have.name, &have.arch).unwrap_or_default().to_owned();
@@ -151,7 +151,7 @@ async fn by_apt(
         let why = if let Some(why) = too_new {
             why
         } else if held.contains(&full(have)) {
-            Objection::new("held", "it is on hold (apt-mark unhold lifts that)")
+            Objection::new(Code::Held, "it is on hold (apt-mark unhold lifts that)")
         } else if deferred(have) {
             phase()
         } else {
@@ -159,15 +159,18 @@ async fn by_apt(
             let goes =
                 whole.iter().flat_map(|whole| &whole.removes).any(|name| have.is_called(name));
             if goes {
-                return left(have, Objection::new("removes", REMOVED));
+                return left(
+                    have,
+                    Objection::new(Code::Removed, "another update would have it removed"),
+                );
             }
             match (takes(&whole, have), removes.is_empty()) {
                 (true, false) => {
-                    Objection::new("removes", format!("it would have {removes} removed"))
+                    Objection::new(Code::Removes, format!("it would have {removes} removed"))
                 }
                 (true, true) if takes(&in_phase, have) => recommends(&have.name),
                 (true, true) => phase(),
-                (false, _) => Objection::new("unmet", "what it depends on cannot be had"),
+                (false, _) => Objection::new(Code::Unmet, "what it depends on cannot be had"),
             }
         };
         left(have, why)

@@ -10,7 +10,7 @@ use crate::core::{
         invariants::{MAX_APPLY_ORDERS, MAX_UNDO_ORDERS},
         state::{Cause, Denied, Ended, Job, LastCycle, Refused, Undone},
     },
-    packages::choice::Objection,
+    packages::choice::{Code, Objection},
     workloads::health::Evidence,
 };
 
@@ -182,7 +182,7 @@ impl Machine<'_> {
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
         let packages = match staged {
-            Some(staged) => staged.plan.kept_back(&Objection::new("refused", why)),
+            Some(staged) => staged.plan.kept_back(&Objection::new(Code::Refused, why)),
             None => before.map(|before| before.packages).unwrap_or_default(),
         };
         self.state.refused = Some(Refused { why: why.to_owned(), since, packages });

@@ -266,7 +266,7 @@ impl<'a> Machine<'a> {
 
     /// An admin looks after it. What one has called off stays off.
     fn try_again_now(&mut self) {
-        if self.state.hold_off.as_ref().is_some_and(|hold_off| hold_off.why.code != "called-off") {
+        if self.state.hold_off.as_ref().is_some_and(|hold_off| !hold_off.why.is(Word::CalledOff)) {
             self.state.hold_off = None;
         }
         self.state.in_vain = 0;

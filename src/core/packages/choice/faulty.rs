@@ -3,13 +3,11 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{candidate::Candidate, objection::Objection};
+use super::{candidate::Candidate, code::Code, objection::Objection};
 use crate::core::packages::plan::Plan;
 
 /// Newest format of [`Memory`] known here.
 pub const SCHEMA: u32 = 1;
-/// The word for them.
-pub const FAULTY: &str = "failed";
 
 /// A version that could not be installed here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +92,7 @@ impl Memory {
         let text = format!(
             "it could not be installed here: {why} (`rebootctl allow {name}` has it tried again)"
         );
-        Some(Objection::new(FAULTY, text))
+        Some(Objection::new(Code::Failed, text))
     }
 }
 

@@ -6,6 +6,7 @@
 use self::upgrade::Upgrade;
 pub use self::{
     candidate::Candidate,
+    code::Code,
     objection::{KeptBack, Objection},
     origin::{Distribution, Origins, Pattern, Release},
 };
@@ -13,6 +14,7 @@ use super::canary::Ripe;
 use crate::core::{channel::allowed::Allowed, glob::any_matches};
 
 mod candidate;
+mod code;
 pub mod faulty;
 mod objection;
 mod origin;
@@ -43,11 +45,6 @@ pub struct Rules {
     pub faulty: faulty::Memory,
 }
 
-/// The word for what there is no room for on the disk.
-pub const SPACE: &str = "space";
-/// The word for what a release channel does not allow.
-pub const RELEASE: &str = "release";
-
 /// What packages of kernels are called: Debian's and Ubuntu's, Proxmox VE's, Raspberry Pi OS's.
 const KERNELS: [&str; 5] = [
     "linux-image-",
@@ -62,15 +59,9 @@ const KERNELS: [&str; 5] = [
 #[must_use]
 pub fn kernel_left_out(kept_back: &[KeptBack], mut origins: Vec<String>) -> Option<String> {
     let is_kernel = |kept: &&KeptBack| KERNELS.iter().any(|name| kept.name.starts_with(name));
-    let left_out = |kept: &KeptBack| {
-        let archives =
-            kept.why.text.strip_prefix("it comes from ")?.split_once(", which packages.origins")?;
-        let archive = archives.0.split("; ").next()?;
-        // The label says no more, and may have a comma in it.
-        Some(archive.split(",l=").next()?.to_owned())
-    };
-    let mut kernels = kept_back.iter().filter(is_kernel).filter(|kept| kept.why.code == "origin");
-    let (name, archive) = kernels.find_map(|kept| Some((&kept.name, left_out(kept)?)))?;
+    let mut kernels = kept_back.iter().filter(is_kernel);
+    let (name, archive) =
+        kernels.find_map(|kept| Some((&kept.name, kept.why.archive.as_ref()?)))?;
     origins.push(archive.clone());
     Some(format!(
         "the kernel gets no updates: {name} comes from {archive}, which packages.origins leaves out; with \
@@ -133,24 +124,24 @@ impl Rules {
         }
         let named = |globs: &[String]| any_matches(globs, candidate.name);
         if named(&self.deny) {
-            return Some(Objection::new("denied", "packages.deny names it"));
+            return Some(Objection::new(Code::Denied, "packages.deny names it"));
         }
         if !candidate.is_new && !self.allow.is_empty() && !named(&self.allow) {
-            return Some(Objection::new("not-allowed", "packages.allow does not name it"));
+            return Some(Objection::new(Code::NotAllowed, "packages.allow does not name it"));
         }
         if candidate.is_new && !self.new_dependencies {
             let text = "it is not installed yet, and packages.new_dependencies is \"refuse\"";
-            return Some(Objection::new("new", text));
+            return Some(Objection::new(Code::New, text));
         }
         let package = format!("{}:{}", candidate.name, candidate.arch);
         let by_release = || {
             let text = self.release.as_ref()?.objection(&package, candidate.version)?;
-            Some(Objection::new(RELEASE, text))
+            Some(Objection::new(Code::Release, text))
         };
         let by_canary = || {
             let (group, ripe) = self.canary.as_ref()?;
             let text = ripe.objection(group, &package, candidate.version)?;
-            Some(Objection::new("canary", text))
+            Some(Objection::new(Code::Canary, text))
         };
         self.origin_objection(candidate.releases).or_else(by_release).or_else(by_canary)
     }
@@ -159,7 +150,7 @@ impl Rules {
     #[must_use]
     pub fn digest_objection(&self, package: &str, sha256: Option<&str>) -> Option<Objection> {
         let text = self.release.as_ref()?.file_objection(package, sha256)?;
-        Some(Objection::new(RELEASE, text))
+        Some(Objection::new(Code::Release, text))
     }
 
     /// Whether packages may come from an archive.
@@ -198,7 +189,7 @@ impl Rules {
             "apt would take it from {uri}, in no archive of packages.origins; \
              one of them has the version, too, as another file: name its source before the others"
         );
-        Some(Objection::new("origin", text))
+        Some(Objection::new(Code::Origin, text))
     }
 
     fn origin_objection(&self, releases: &[Release]) -> Option<Objection> {
@@ -213,7 +204,13 @@ impl Rules {
                 format!("it comes from {}, which packages.origins leaves out", named.join("; "))
             }
         };
-        Some(Objection::new("origin", text))
+        // The label says no more, and may have a comma in it.
+        let pattern =
+            |release: &Release| Release { label: String::new(), ..release.clone() }.to_string();
+        Some(Objection {
+            archive: releases.first().map(pattern),
+            ..Objection::new(Code::Origin, text)
+        })
     }
 }
 
@@ -446,7 +443,7 @@ mod tests {
         };
         let code = |rules: &Rules, name: &str, is_new| {
             let candidate = Candidate { name, arch: "all", version: "1", is_new, releases: &[] };
-            rules.objection(candidate).map(|why| why.code).unwrap_or_default()
+            rules.objection(candidate).map(|why| why.code.to_string()).unwrap_or_default()
         };
         for (name, is_new, expected) in [
             ("a", false, ""),

@@ -2,20 +2,25 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::code::Code;
+
 /// Why a package is not updated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Objection {
-    /// Stable word; docs/packages.md lists them all.
-    pub code: String,
+    /// Its kind.
+    pub code: Code,
     /// The sentence.
     pub text: String,
+    /// The archive that is left out, as a pattern for `packages.origins`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<String>,
 }
 
 impl Objection {
     /// A word and a sentence.
     #[must_use]
-    pub fn new(code: &str, text: impl Into<String>) -> Self {
-        Self { code: code.to_owned(), text: text.into() }
+    pub fn new(code: Code, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), archive: None }
     }
 }
 
@@ -42,6 +47,7 @@ impl KeptBack {
     /// A security update that does not come by itself some day: somebody has to do something for it.
     #[must_use]
     pub fn leaves_a_hole(&self) -> bool {
-        self.security && ["held", "needs", "pinned", "removes", "unmet"].contains(&&*self.why.code)
+        let code = &self.why.code;
+        self.security && (code.is_about_others() || matches!(code, Code::Held | Code::Pinned))
     }
 }

@@ -9,10 +9,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Distribution, Release, objection::Objection};
+use super::{Distribution, Release, code::Code, objection::Objection};
 
-/// The word for what is of a release that the machine is only being upgraded to.
-pub const NEW_RELEASE: &str = "new-release";
 /// Schema of [`Memory`].
 pub const SCHEMA: u32 = 1;
 /// apt upgrades by itself from archives of this priority on.
@@ -303,7 +301,7 @@ impl Upgrade {
                  until somebody says that it is done ({confirm})"
             )
         };
-        Objection::new(NEW_RELEASE, text)
+        Objection::new(Code::NewRelease, text)
     }
 }
 
