@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
 use super::{apt::installed::Installed, clock, deb_version, layout::Layout};
-use crate::core::{reboot::reboot_kind, workloads::health::Evidence};
+use crate::core::{reboot::reason::Reason, workloads::health::Evidence};
 
 /// The running kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,10 @@ pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evi
 /// One that came since this boot, against the running one.
 fn compare(running: &Running, next: &Kernel) -> Evidence {
     match deb_version::compare(&next.release, &running.release) {
-        Ordering::Greater => yes(reboot_kind::kernel_waits(&next.release, None, &running.release)),
+        Ordering::Greater => {
+            yes(Reason::Kernel { next: &next.release, version: None, running: &running.release }
+                .to_string())
+        }
         Ordering::Equal => rebuilt(running, next),
         Ordering::Less => Evidence::No,
     }
@@ -66,9 +69,12 @@ fn compare(running: &Running, next: &Kernel) -> Evidence {
 fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
     match &running.package_version {
         Some(version) if *version == newest.package_version => Evidence::No,
-        Some(version) => {
-            yes(reboot_kind::kernel_waits(&newest.release, Some(&newest.package_version), version))
+        Some(version) => yes(Reason::Kernel {
+            next: &newest.release,
+            version: Some(&newest.package_version),
+            running: version,
         }
+        .to_string()),
         None => Evidence::Unknown {
             why: format!(
                 "kernel {} was installed anew; which build runs is not known",

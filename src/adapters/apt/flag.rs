@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use crate::{
     adapters::layout::Layout,
-    core::{reboot::reboot_kind, workloads::health::Evidence},
+    core::{reboot::reason::Reason, workloads::health::Evidence},
 };
 
 /// `/run/reboot-required`, and who asks in it.
@@ -53,7 +53,7 @@ fn requested(packages: &str) -> Vec<String> {
     if names.is_empty() {
         return vec!["/run/reboot-required is there".to_owned()];
     }
-    names.into_iter().map(reboot_kind::package_asks).collect()
+    names.into_iter().map(|name| Reason::Package(name).to_string()).collect()
 }
 
 #[cfg(test)]

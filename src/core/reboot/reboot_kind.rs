@@ -3,17 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::stale;
+use super::reason::Reason;
 use crate::core::{
     cycle::verdict::{Verdict, Word},
     time::BootId,
     workloads::health::Evidence,
 };
-
-/// How a package's wish for a reboot ends, after its name.
-const PACKAGE_ASKS: &str = " asks for a reboot";
-/// How the sentence of a kernel begins.
-const KERNEL_WAITS: &str = "kernel ";
 
 /// Packages that ask for a reboot because of programs that run, and of nothing below them. What is
 /// not here may be a kernel, microcode, firmware, a boot loader, or a part of the initramfs.
@@ -121,18 +116,6 @@ pub struct Known<'a> {
     pub by_hand: bool,
 }
 
-/// The sentence of a package that asks for a reboot.
-#[must_use]
-pub fn package_asks(name: &str) -> String {
-    format!("{name}{PACKAGE_ASKS}")
-}
-
-/// Whether a reason for a reboot is [`package_asks`] of some package.
-#[must_use]
-pub fn is_of_package(reason: &str) -> bool {
-    reason.ends_with(PACKAGE_ASKS)
-}
-
 /// The way of a reboot, by what is known. `obstacle`: what of the machine is against a soft-reboot.
 #[must_use]
 pub fn way(known: &Known<'_>, obstacle: Option<String>) -> Way {
@@ -149,7 +132,7 @@ pub fn by_kexec(way: Way, known: &Known<'_>, next: Result<String, String>) -> Wa
     if way == Way::Soft {
         return way;
     }
-    let beyond = |reason: &str| !of_userspace(reason) && !of_kernel(reason);
+    let beyond = |reason: Reason<'_>| !of_userspace(reason) && !of_kernel(reason);
     match unclear(known)
         .or_else(|| other(known, beyond, "the firmware may have a part in it"))
         .map_or(next, Err)
@@ -161,7 +144,7 @@ pub fn by_kexec(way: Way, known: &Known<'_>, next: Result<String, String>) -> Wa
 
 /// Why nothing less than a full reboot is enough.
 fn full(known: &Known<'_>) -> Option<String> {
-    let beyond = |reason: &str| !of_userspace(reason);
+    let beyond = |reason: Reason<'_>| !of_userspace(reason);
     let why = unclear(known).or_else(|| other(known, beyond, "userspace alone may not be enough"));
     why.or_else(|| {
         (known.tried == reasons(known))
@@ -181,9 +164,9 @@ fn unclear(known: &Known<'_>) -> Option<String> {
 }
 
 /// The first reason that lies beyond a short way.
-fn other(known: &Known<'_>, beyond: impl Fn(&str) -> bool, why: &str) -> Option<String> {
+fn other(known: &Known<'_>, beyond: impl Fn(Reason<'_>) -> bool, why: &str) -> Option<String> {
     let reasons = reasons(known);
-    let reason = reasons.iter().find(|reason| beyond(reason))?;
+    let reason = reasons.iter().find(|reason| beyond(Reason::read(reason)))?;
     Some(format!("{why}: {reason}"))
 }
 
@@ -197,26 +180,22 @@ pub fn reasons(known: &Known<'_>) -> Vec<String> {
     [of(known.packages), of(known.services)].concat()
 }
 
-/// The sentence of a kernel that the next boot starts. `version`: where it is the running release, of
-/// another package.
-#[must_use]
-pub fn kernel_waits(next: &str, version: Option<&str>, running: &str) -> String {
-    match version {
-        None => format!("{KERNEL_WAITS}{next} is installed, {running} runs"),
-        Some(version) => format!("{KERNEL_WAITS}{next} is installed as {version}, {running} runs"),
+fn of_kernel(reason: Reason<'_>) -> bool {
+    match reason {
+        Reason::Package(name) => {
+            KERNEL.contains(&name) || KERNELS.iter().any(|start| name.starts_with(start))
+        }
+        Reason::Kernel { .. } => true,
+        Reason::Service(_) | Reason::Other(_) => false,
     }
 }
 
-fn of_kernel(reason: &str) -> bool {
-    let name = reason.strip_suffix(PACKAGE_ASKS);
-    name.is_some_and(|name| {
-        KERNEL.contains(&name) || KERNELS.iter().any(|start| name.starts_with(start))
-    }) || (reason.starts_with(KERNEL_WAITS) && reason.ends_with(" runs"))
-}
-
-fn of_userspace(reason: &str) -> bool {
-    reason.strip_suffix(PACKAGE_ASKS).is_some_and(|name| USERSPACE.contains(&name))
-        || stale::is_reason(reason)
+fn of_userspace(reason: Reason<'_>) -> bool {
+    match reason {
+        Reason::Package(name) => USERSPACE.contains(&name),
+        Reason::Service(_) => true,
+        Reason::Kernel { .. } | Reason::Other(_) => false,
+    }
 }
 
 /// The id of a boot, of which `soft_reboots` have started userspace anew.
@@ -297,8 +276,10 @@ mod tests {
             by_kexec(way(&known, None), &known, next)
         };
         let (kernel, build) = (
-            kernel_waits("6.1.0-56-amd64", None, "6.1.0-54-amd64"),
-            kernel_waits("6.1.0-56-amd64", Some("6.1.2-1"), "6.1.1-1"),
+            Reason::Kernel { next: "6.1.0-56-amd64", version: None, running: "6.1.0-54-amd64" }
+                .to_string(),
+            Reason::Kernel { next: "6.1.0-56-amd64", version: Some("6.1.2-1"), running: "6.1.1-1" }
+                .to_string(),
         );
         for reasons in [
             vec!["linux-image-6.1.0-56-amd64 asks for a reboot", DBUS],

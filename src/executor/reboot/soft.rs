@@ -10,6 +10,7 @@ use crate::{
     core::{
         cycle::verdict::Verdict,
         reboot::{
+            reason::Reason,
             reboot_kind::{self, Fast, Known, Way},
             stale::Report,
         },
@@ -75,7 +76,7 @@ async fn unanswered(context: &Context, packages: Evidence) -> Result<Evidence, W
             && note.flag.is_some()
             && note.flag == flag::fingerprint(&context.layout)
     });
-    let asked = |reason: &String| !(answered && reboot_kind::is_of_package(reason));
+    let asked = |reason: &String| !(answered && matches!(Reason::read(reason), Reason::Package(_)));
     let reasons: Vec<String> = reasons.into_iter().filter(asked).collect();
     Ok(if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } })
 }

@@ -8,6 +8,7 @@ pub use self::fate::Fate;
 use crate::core::{
     cycle::verdict::{Verdict, Word},
     glob::any_matches,
+    reboot::reason::Reason,
 };
 
 mod classes;
@@ -15,8 +16,6 @@ mod fate;
 
 /// systemd itself: process 1 of the node.
 pub const MANAGER: &str = "init.scope";
-/// How a unit's reason for a reboot ends, after its name.
-const REASON: &str = " still uses files that were replaced";
 /// The agent's unit.
 pub const AGENT: &str = "lockkeeperd.service";
 
@@ -142,12 +141,6 @@ pub struct Report {
     pub way: Option<Verdict>,
 }
 
-/// Whether a reason for a reboot is one of [`Report::reasons`].
-#[must_use]
-pub fn is_reason(reason: &str) -> bool {
-    reason.ends_with(REASON)
-}
-
 impl Report {
     /// The names of the units with this fate.
     pub fn with(&self, fate: Fate) -> impl Iterator<Item = &str> {
@@ -158,7 +151,7 @@ impl Report {
     /// a reboot did not help is seen by reasons that stay the same.
     #[must_use]
     pub fn reasons(&self) -> Vec<String> {
-        let sentence = |name| format!("{name}{REASON}");
+        let sentence = |name: &str| Reason::Service(name).to_string();
         self.with(Fate::Reboot).map(sentence).collect()
     }
 }

@@ -1,0 +1,78 @@
+//! Why a machine needs a reboot. State files and JSON keep a reason as its sentence, so only this file
+//! writes and reads those sentences, and their wording is part of the stored format.
+
+use std::fmt;
+
+const PACKAGE: &str = " asks for a reboot";
+const SERVICE: &str = " still uses files that were replaced";
+
+/// One reason for a reboot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason<'a> {
+    /// This package asks for it.
+    Package(&'a str),
+    /// This service uses replaced files and cannot be restarted.
+    Service(&'a str),
+    /// The next boot starts another kernel.
+    Kernel {
+        /// Its release.
+        next: &'a str,
+        /// Its package's version, where only that differs from the running kernel.
+        version: Option<&'a str>,
+        /// The release or version that runs.
+        running: &'a str,
+    },
+    /// Anything else, such as microcode.
+    Other(&'a str),
+}
+
+impl<'a> Reason<'a> {
+    /// The reason that a stored sentence stands for.
+    #[must_use]
+    pub fn read(sentence: &'a str) -> Self {
+        let package = sentence.strip_suffix(PACKAGE).map(Self::Package);
+        let service = || sentence.strip_suffix(SERVICE).map(Self::Service);
+        package.or_else(service).or_else(|| Self::kernel(sentence)).unwrap_or(Self::Other(sentence))
+    }
+
+    fn kernel(sentence: &'a str) -> Option<Self> {
+        let inner = sentence.strip_prefix("kernel ")?.strip_suffix(" runs")?;
+        let (next, rest) = inner.split_once(" is installed")?;
+        let (version, running) = rest.split_once(", ")?;
+        Some(Self::Kernel { next, version: version.strip_prefix(" as "), running })
+    }
+}
+
+impl fmt::Display for Reason<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Package(name) => write!(f, "{name}{PACKAGE}"),
+            Self::Service(name) => write!(f, "{name}{SERVICE}"),
+            Self::Kernel { next, version, running } => {
+                let version = version.map(|version| format!(" as {version}")).unwrap_or_default();
+                write!(f, "kernel {next} is installed{version}, {running} runs")
+            }
+            Self::Other(sentence) => f.write_str(sentence),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_sentences_keep_their_meaning() {
+        let kernel = |version| Reason::Kernel { next: "6.2", version, running: "6.1" };
+        for (sentence, reason) in [
+            ("dbus asks for a reboot", Reason::Package("dbus")),
+            ("a.service still uses files that were replaced", Reason::Service("a.service")),
+            ("kernel 6.2 is installed, 6.1 runs", kernel(None)),
+            ("kernel 6.2 is installed as 6.2-3, 6.1 runs", kernel(Some("6.2-3"))),
+            ("kernel 6.2 runs", Reason::Other("kernel 6.2 runs")),
+        ] {
+            assert_eq!(Reason::read(sentence), reason);
+            assert_eq!(reason.to_string(), sentence);
+        }
+    }
+}
