@@ -1,7 +1,7 @@
 //! Running other programs: fixed environment, no stdin, captured output, one error type.
 
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     fs::File,
     io,
     net::{Ipv4Addr, UdpSocket},
@@ -12,6 +12,9 @@ use std::{
 };
 
 use tokio::time::{Instant, timeout};
+use tracing::{debug, info};
+
+use super::{command_line, systemd};
 
 /// A program that could not be run, or that said no.
 #[derive(Debug, thiserror::Error)]
@@ -25,15 +28,17 @@ pub enum CommandError {
         source: std::io::Error,
     },
     /// It did not come to its end, and was stopped.
-    #[error("{program} had not ended after {} minutes, and was stopped", .limit.as_secs() / 60)]
+    #[error("{program} had not ended after {} minutes, and was stopped (command: {line})", .limit.as_secs() / 60)]
     Late {
         /// Which.
         program: String,
         /// How long it was waited for.
         limit: Duration,
+        /// The whole command, for a shell.
+        line: String,
     },
     /// It ended with a bad status.
-    #[error("{program} ended with {status}: {stderr}")]
+    #[error("{program} ended with {status}: {stderr} (command: {line})")]
     Status {
         /// Which.
         program: String,
@@ -41,6 +46,8 @@ pub enum CommandError {
         status: String,
         /// The last lines of its standard error, or of its output when that is empty.
         stderr: String,
+        /// The whole command, for a shell.
+        line: String,
     },
 }
 
@@ -124,29 +131,8 @@ impl Command {
     }
 
     fn by_systemd(self, options: &[String]) -> Self {
-        let asked = self.inner.as_std();
-        let option = |name: &str, value: &OsStr| {
-            let mut text = OsString::from(name);
-            text.push(value);
-            text
-        };
-        let environment = asked.get_envs().filter_map(|(key, value)| {
-            let key = option("--setenv=", key);
-            Some([key.as_os_str(), value?].join(OsStr::new("=")))
-        });
-        // systemd has a meaning for a dollar sign: written twice, it is one.
-        let arguments = asked.get_args().map(|text| text.to_string_lossy().replace('$', "$$"));
-        let unit = Self::new("systemd-run")
-            .args(["--quiet", "--collect", "--pipe", "--wait"])
-            .arg(format!("--property=RuntimeMaxSec={}", self.limit.as_secs()))
-            .args(options)
-            .args(environment)
-            .args(
-                asked.get_current_dir().map(|dir| option("--working-directory=", dir.as_os_str())),
-            )
-            .arg("--")
-            .arg(asked.get_program())
-            .args(arguments);
+        let arguments = systemd::run::arguments(self.inner.as_std(), self.limit);
+        let unit = Self::new("systemd-run").args(options).args(arguments);
         Self { program: self.program, limit: self.limit, ..unit }
     }
 
@@ -155,6 +141,7 @@ impl Command {
     pub fn pipe(mut self, mut next: Self) -> Result<Self, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         self.inner.stdout(Stdio::piped()).stderr(Stdio::null());
+        debug!("{}: started", self.line());
         let mut child = self.inner.spawn().map_err(start)?;
         let output = child.stdout.take().map(TryInto::<Stdio>::try_into);
         if let Some(output) = output {
@@ -167,32 +154,39 @@ impl Command {
 
     /// Runs it to its end and returns what it printed.
     pub async fn output(self) -> Result<String, CommandError> {
-        let program = self.program.clone();
+        let (program, line) = (self.program.clone(), self.line());
         let done = self.finish().await?;
         if done.status.success() {
             return Ok(done.stdout);
         }
         let stderr = last_lines(done.said(), 5);
-        Err(CommandError::Status { program, status: done.status.to_string(), stderr })
+        Err(CommandError::Status {
+            program,
+            status: done.status.to_string(),
+            stderr,
+            line: for_error(&line),
+        })
     }
 
     /// Runs it to its end, whatever its status: for programs whose words matter when they say no.
     pub async fn finish(self) -> Result<Finished, CommandError> {
         static FETCHED: AtomicU32 = AtomicU32::new(0);
         let mut ready = self;
-        let (begun, limit) = (Instant::now(), ready.limit);
+        let (begun, limit, line) = (Instant::now(), ready.limit, ready.line());
         if ready.online && !has_network() {
             let number = FETCHED.fetch_add(1, Ordering::Relaxed);
             let unit = format!("--unit=lockkeeper-fetch-{}-{number}", process::id());
             ready = ready.by_systemd(&[unit]);
         }
-        let late = || CommandError::Late { program: ready.program.clone(), limit };
+        let late =
+            || CommandError::Late { program: ready.program.clone(), limit, line: for_error(&line) };
         let out = timeout(limit + LEEWAY, ready.inner.output()).await.map_err(|_late| late())?;
         if begun.elapsed() >= limit && out.as_ref().is_ok_and(|out| !out.status.success()) {
             return Err(late());
         }
         let out =
             out.map_err(|source| CommandError::Start { program: ready.program.clone(), source })?;
+        log_end(&line, out.status, begun);
         Ok(Finished {
             status: out.status,
             stdout: String::from_utf8_lossy(&out.stdout).into_owned(),
@@ -207,8 +201,26 @@ impl Command {
         let handles = || io::Result::Ok((log.try_clone()?, log.try_clone()?));
         let (out, err) = handles().map_err(start)?;
         self.inner.stdout(out).stderr(err).process_group(0).kill_on_drop(false);
-        self.inner.status().await.map_err(start)
+        let (begun, line) = (Instant::now(), self.line());
+        self.inner.status().await.inspect(|status| log_end(&line, *status, begun)).map_err(start)
     }
+
+    fn line(&self) -> String {
+        command_line::of(self.inner.as_std())
+    }
+}
+
+fn log_end(line: &str, status: ExitStatus, begun: Instant) {
+    debug!("{line}: {status} after {:.3?}", begun.elapsed());
+}
+
+/// Errors end up in `explain` and in the login message, so a long command goes to the journal instead.
+fn for_error(line: &str) -> String {
+    if line.len() <= 300 {
+        return line.to_owned();
+    }
+    info!("this command failed: {line}");
+    "see the journal".to_owned()
 }
 
 /// Whether this process may speak over a network: `RestrictAddressFamilies=` of its unit may say no.
@@ -246,6 +258,23 @@ pub fn last_lines(text: &str, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_error_has_a_command_that_a_shell_runs_the_same_way() {
+        let fails = Command::new("sh").args(["-c", "echo \"$@\"; false", "-", "it's  $HOME; `id`"]);
+        let Err(CommandError::Status { line, stderr, .. }) = fails.output().await else {
+            panic!("it did not fail");
+        };
+        let pasted = Command::new("sh").args(["-c", &line]).finish().await.unwrap();
+        assert_eq!([stderr.as_str(), pasted.stdout.trim()], ["it's  $HOME; `id`"; 2]);
+    }
+
+    #[tokio::test]
+    async fn an_error_shows_no_password() {
+        let fails = Command::new("false").arg("Proxy=http://me:s@cret@localhost/a@b");
+        let error = fails.output().await.unwrap_err().to_string();
+        assert!(error.contains("Proxy=http://localhost/a@b") && !error.contains("cret"), "{error}");
+    }
 
     #[tokio::test]
     async fn what_hangs_is_stopped_and_named() {

@@ -55,7 +55,7 @@ pub enum DeliveryError {
         /// `check_cmd` or `reload_cmd`.
         what: &'static str,
         /// What it said.
-        source: CommandError,
+        source: Box<CommandError>,
     },
     /// A command did not end.
     #[error("{dest}: {what} took longer than {} s", PATIENCE.as_secs())]
@@ -167,7 +167,9 @@ async fn shell(resource: &Resource, what: &'static str, line: &str) -> Result<()
     let dest = || resource.dest.clone();
     match timeout(PATIENCE, Command::new("/bin/sh").args(["-c", line]).output()).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(source)) => Err(DeliveryError::Command { dest: dest(), what, source }),
+        Ok(Err(source)) => {
+            Err(DeliveryError::Command { dest: dest(), what, source: source.into() })
+        }
         Err(_late) => Err(DeliveryError::Late { dest: dest(), what }),
     }
 }

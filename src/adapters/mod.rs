@@ -8,6 +8,7 @@ pub mod boot_loader;
 pub mod channel;
 pub mod clock;
 pub mod command;
+mod command_line;
 pub mod confd;
 pub mod containers;
 pub mod deb_version;

@@ -11,6 +11,7 @@ pub mod machines;
 pub mod manager;
 pub mod oneshot;
 mod proxies;
+pub(super) mod run;
 pub mod sessions;
 pub mod timedate;
 pub mod transient;
