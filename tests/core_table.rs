@@ -11,6 +11,8 @@
     reason = "builders, reports and switches of the tests"
 )]
 
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "support/core.rs"]
 mod support;
 

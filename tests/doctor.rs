@@ -4,6 +4,8 @@
 #[path = "workloads/bus.rs"]
 #[expect(clippy::disallowed_methods, dead_code, reason = "a bus of the test's own; used in part")]
 mod bus;
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "support/etcd.rs"]
 mod etcd;
 #[path = "support/guarded.rs"]
@@ -109,17 +111,7 @@ fn store(cluster: &Cluster) -> SlotStore {
 }
 
 fn holder(node: &str, name: &str, nonce: &str) -> Holder {
-    Holder {
-        node: node.to_owned(),
-        name: name.to_owned(),
-        nonce: nonce.to_owned(),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: "boot".to_owned(),
-        expected_secs: 0,
-        overdue: false,
-    }
+    Holder { name: name.to_owned(), nonce: nonce.to_owned(), ..claims::holder(node) }
 }
 
 fn record(name: &str, phase: &str) -> NodeRecord {

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "fleetlock/clones.rs"]
 mod clones;
 #[path = "fleetlock/config.rs"]

@@ -6,6 +6,8 @@
 mod bench;
 #[path = "lock_contract/canary.rs"]
 mod canary;
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "support/etcd.rs"]
 mod etcd;
 #[path = "lock_contract/etcd_access.rs"]

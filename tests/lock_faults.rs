@@ -13,6 +13,8 @@ mod admin;
 mod agent;
 #[path = "lock_faults/broken.rs"]
 mod broken;
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "support/dice.rs"]
 mod dice;
 #[path = "support/etcd.rs"]

@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "lock_model/real.rs"]
 mod real;
 #[path = "lock_model/same.rs"]

@@ -1,6 +1,8 @@
 //! Carrying the locks of locksmith and airlock over, with `rebootctl migrate` as it is called.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+#[path = "support/claims.rs"]
+mod claims;
 #[path = "support/etcd.rs"]
 mod etcd;
 #[path = "support/fenced.rs"]
@@ -19,7 +21,6 @@ use std::time::Duration;
 
 use etcd::{Cluster, Fence};
 use fenced::{Authority, VALID};
-use jiff::Timestamp;
 use lockkeeper::{
     adapters::{
         lock::{
@@ -146,15 +147,10 @@ async fn request(method: &str, url: &str, head: &str, body: &str) -> String {
 
 fn holder(node: &str) -> Holder {
     Holder {
-        node: node.to_owned(),
         name: node.to_owned(),
         nonce: String::new(),
-        since: Timestamp::UNIX_EPOCH,
         reason: String::new(),
-        release: None,
-        boot_id: String::new(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder(node)
     }
 }
 

@@ -156,17 +156,13 @@ fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dbus::executor::Back;
+    use crate::{core::packages::plan::testing, dbus::executor::Back};
 
     fn package(name: &str, from: Option<&str>) -> PackageChange {
         PackageChange {
-            name: name.to_owned(),
-            arch: "amd64".to_owned(),
-            from: from.map(str::to_owned),
-            to: "2".to_owned(),
-            sha256: "0".repeat(64),
             size: 1_540_000,
             origin: "Debian-Security:12/stable-security".to_owned(),
+            ..testing::change(name, "amd64", from, "2")
         }
     }
 

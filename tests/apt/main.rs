@@ -8,6 +8,8 @@ mod admins;
 mod applying;
 #[path = "../support/archive.rs"]
 mod archive;
+#[path = "../support/checking.rs"]
+mod checking;
 mod checks;
 mod choosing;
 mod descriptions;
@@ -35,26 +37,17 @@ mod upgrades;
 
 use std::{fs, path::Path, time::Duration};
 
+use crate::checking::{check, check_by};
 use archive::{Archive, Package};
 use lockkeeper::{
     adapters::{
-        apt::{
-            AptError,
-            plans::{self, Outcome, Way},
-        },
+        apt::plans::{self, Outcome, Way},
         clock,
-        layout::Layout,
     },
-    config::settings::{Packages, Settings, WithoutWayBack},
-    core::packages::{
-        choice::Origins,
-        plan::{PackageChange, Plan, PlanId},
-    },
-    dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::{
-        Rules,
-        packages::{check, run::transact, stage::stage},
-    },
+    config::settings::WithoutWayBack,
+    core::packages::plan::{PackageChange, Plan, PlanId},
+    dbus::executor::{ApplyReport, UndoReport},
+    executor::packages::{run::transact, stage::stage},
 };
 use system::System;
 
@@ -67,29 +60,6 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         assert!(clock::since_boot() < deadline, "{what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-}
-
-/// By rules that leave nothing out.
-async fn check(layout: &Layout) -> Result<CheckReport, AptError> {
-    check_by(layout, |_| {}).await
-}
-
-/// By rules that leave nothing out but what they are changed to.
-async fn check_by(
-    layout: &Layout,
-    change: impl FnOnce(&mut Packages),
-) -> Result<CheckReport, AptError> {
-    let mut packages = Packages { origins: Origins::All, ..Settings::default().packages };
-    change(&mut packages);
-    let rules = Rules {
-        packages,
-        follow: None,
-        choice: "of the test".to_owned(),
-        containers: Settings::default().containers,
-        channel: None,
-        download: Settings::default().download,
-    };
-    check::check(layout, &rules, None, None).await
 }
 
 async fn plan(system: &System) -> Plan {

@@ -28,6 +28,7 @@ use lockkeeper::core::{
 };
 
 use crate::{
+    claims,
     doctor::machine,
     events,
     situations::{self, denied},
@@ -71,15 +72,11 @@ fn queued(view: Option<SlotsView>) -> State {
 
 fn holder(name: &str) -> Holder {
     Holder {
-        node: format!("{name}-id"),
         name: name.to_owned(),
         nonce: "other".to_owned(),
         since: wall(NIGHT),
         reason: "1 package(s)".to_owned(),
-        release: None,
-        boot_id: "boot".to_owned(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder(&format!("{name}-id"))
     }
 }
 

@@ -4,6 +4,8 @@
 // The tests run the real tools, as an admin would; a helper that cannot go on ends its test.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "../support/checking.rs"]
+mod checking;
 mod checks;
 mod repository;
 mod server;
@@ -15,24 +17,12 @@ use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, process::Command, time::Duration,
 };
 
+use crate::checking::{check, check_by};
 use lockkeeper::{
-    adapters::{
-        layout::Layout,
-        packages::{
-            PackageError,
-            plans::{self, Outcome, Way},
-        },
-    },
-    config::settings::{Packages, Settings, WithoutWayBack},
-    core::packages::{
-        choice::Origins,
-        plan::{Plan, PlanId},
-    },
-    dbus::executor::CheckReport,
-    executor::{
-        Rules,
-        packages::{check, run::transact, stage::stage},
-    },
+    adapters::packages::plans::{self, Outcome, Way},
+    config::settings::WithoutWayBack,
+    core::packages::plan::{Plan, PlanId},
+    executor::packages::{run::transact, stage::stage},
 };
 use system::System;
 use tempfile::TempDir;
@@ -49,29 +39,6 @@ fn open_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     dir
-}
-
-/// By rules that leave nothing out.
-async fn check(layout: &Layout) -> Result<CheckReport, PackageError> {
-    check_by(layout, |_| {}).await
-}
-
-/// By rules that leave nothing out but what they are changed to.
-async fn check_by(
-    layout: &Layout,
-    change: impl FnOnce(&mut Packages),
-) -> Result<CheckReport, PackageError> {
-    let mut packages = Packages { origins: Origins::All, ..Settings::default().packages };
-    change(&mut packages);
-    let rules = Rules {
-        packages,
-        follow: None,
-        choice: "of the test".to_owned(),
-        containers: Settings::default().containers,
-        channel: None,
-        download: Settings::default().download,
-    };
-    check::check(layout, &rules, None, None).await
 }
 
 async fn staged(system: &System) -> Plan {

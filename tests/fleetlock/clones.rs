@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use lockkeeper::{
     adapters::lock::{SlotStore, StoreError, local::LocalStore},
     core::lock::semaphore::{Holder, Refusal},
 };
 
 use crate::{
+    claims,
     etcd::Cluster,
     hub::{RULES, client, serve},
     storm::etcd_store,
@@ -24,17 +24,7 @@ fn groups() -> Vec<String> {
 
 /// An installation of that id.
 fn claim(name: &str) -> Holder {
-    Holder {
-        node: ID.to_owned(),
-        name: name.to_owned(),
-        nonce: format!("nonce-of-{name}"),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: "b".to_owned(),
-        expected_secs: 0,
-        overdue: false,
-    }
+    Holder { name: name.to_owned(), nonce: format!("nonce-of-{name}"), ..claims::holder(ID) }
 }
 
 async fn acquire(agent: &SlotStore, name: &str) -> Result<i64, StoreError> {

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
+    claims,
     hub::{RULES, serve, serve_as},
     wait::{eventually, within},
     wire::{self, Answer, HEADER, ask, body, connect, lock, once, request, unlock},
@@ -94,15 +95,10 @@ async fn a_halted_group_says_by_whom_and_why() {
 async fn a_slot_that_an_admin_took_for_an_id_is_not_its_own() {
     let (_dir, store, url) = hub().await;
     let by_hand = Holder {
-        node: "a".to_owned(),
         name: "a".to_owned(),
         nonce: String::new(),
-        since: jiff::Timestamp::UNIX_EPOCH,
         reason: "new disk".to_owned(),
-        release: None,
-        boot_id: String::new(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder("a")
     };
     change(&store, AdminOp::SetMax(2)).await;
     change(&store, AdminOp::Lock(by_hand)).await;

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use jiff::Timestamp;
 use lockkeeper::{
     adapters::lock::{
         SlotStore, StoreError,
@@ -18,6 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use crate::{
+    claims,
     hub::{RULES, client, reach, serve},
     wait::within,
 };
@@ -96,15 +96,9 @@ fn groups() -> Vec<String> {
 
 fn claim() -> Holder {
     Holder {
-        node: "69d27b356a94476da859461d3a3bc6fd".to_owned(),
         name: "web-2".to_owned(),
         nonce: "n".to_owned(),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: "b".to_owned(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder("69d27b356a94476da859461d3a3bc6fd")
     }
 }
 

@@ -15,6 +15,7 @@ use lockkeeper::{
 use tokio::task::JoinSet;
 
 use crate::{
+    claims,
     etcd::Cluster,
     hub::{RULES, serve},
     wait::within,
@@ -156,15 +157,10 @@ async fn a_restarted_hub_knows_slots_and_queue_again() {
 async fn poll(store: &SlotStore, id: &str) -> u16 {
     use lockkeeper::{adapters::lock::poll::Polled, core::lock::semaphore::Holder};
     let claim = Holder {
-        node: id.to_owned(),
         name: id.to_owned(),
         nonce: "fleet-lock".to_owned(),
-        since: jiff::Timestamp::UNIX_EPOCH,
         reason: "fleet-lock".to_owned(),
-        release: None,
-        boot_id: String::new(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder(id)
     };
     match store.poll("g", &claim, RULES.ticket_ttl).await.unwrap() {
         Polled::Granted(_) => 200,

@@ -23,6 +23,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::{
+    claims,
     etcd::Cluster,
     fenced::{Asks, Fenced},
     guarded::{Guarded, Release},
@@ -208,17 +209,7 @@ async fn revision(cluster: &Cluster) -> String {
 
 /// A claim of `node`.
 pub fn claim(node: &str) -> Holder {
-    Holder {
-        node: node.to_owned(),
-        name: format!("host-{node}"),
-        nonce: format!("nonce-{node}"),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: "boot".to_owned(),
-        expected_secs: 0,
-        overdue: false,
-    }
+    claims::holder(node)
 }
 
 /// A halt.

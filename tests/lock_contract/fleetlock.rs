@@ -131,16 +131,9 @@ pub async fn nobody_is_admitted_while_the_group_settles(bench: Bench) {
     let url = hub::serve(store, hub::with_settle(RULES, settle)).await;
     let clients = Lock { store: hub::client(&url), ..bench.store() };
     acquire(&clients, &claim("a")).await.unwrap();
-    let mut next = queue(&bench, "b").await;
+    let next = queue(&bench, "b").await;
     release(&clients, "a").await;
-    assert!(clients.view().await.unwrap().settling);
-    next.told("b sees that the group settles", |news| {
-        news.as_ref().ok().filter(|view| view.settling && holders(view).is_empty()).map(|_| ())
-    })
-    .await;
-    assert!(next.waits());
-    next.token().await;
-    assert!(!clients.view().await.unwrap().settling);
+    crate::promises::is_admitted_after_settling(&clients, next).await;
 }
 
 pub async fn agents_and_fleetlock_clients_wait_in_one_queue(bench: Bench) {

@@ -17,7 +17,7 @@ use lockkeeper::{
 use tokio::sync::Barrier;
 
 use crate::{
-    bench::{Bench, Lock, claim, halt, queue},
+    bench::{Bench, Lock, Waiter, claim, halt, queue},
     wait::within,
 };
 
@@ -283,8 +283,13 @@ async fn drop_after(store: &Lock, claim: &Holder, polls: usize) -> bool {
 pub async fn nobody_is_admitted_while_the_group_settles(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
-    let mut next = queue(&bench, "b").await;
+    let next = queue(&bench, "b").await;
     store.release("a", "nonce-a", Duration::from_secs(1)).await.unwrap();
+    is_admitted_after_settling(&store, next).await;
+}
+
+/// The slot was just given back with a settle time.
+pub async fn is_admitted_after_settling(store: &Lock, mut next: Waiter) {
     assert!(store.view().await.unwrap().settling);
     next.told("b sees that the group settles", |news| {
         news.as_ref().ok().filter(|view| view.settling && holders(view).is_empty()).map(|_| ())

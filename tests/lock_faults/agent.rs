@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use lockkeeper::{
     adapters::lock::{
         SlotStore, StoreError, Token,
@@ -20,6 +19,7 @@ use lockkeeper::{
 use tokio::time::sleep;
 
 use crate::{
+    claims,
     plan::{Fate, Life, Moment, Trouble, Turn},
     proxy::{Fault, Proxy, Road},
     round::Scene,
@@ -49,17 +49,7 @@ pub fn nonce(agent: usize) -> String {
 }
 
 pub fn claim(node: &str, nonce: &str) -> Holder {
-    Holder {
-        node: node.to_owned(),
-        name: format!("host-{node}"),
-        nonce: nonce.to_owned(),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: "boot".to_owned(),
-        expected_secs: 0,
-        overdue: false,
-    }
+    Holder { nonce: nonce.to_owned(), ..claims::holder(node) }
 }
 
 pub fn by_admin(op: AdminOp) -> Change {

@@ -7,6 +7,7 @@ use lockkeeper::core::lock::{
 };
 
 use crate::{
+    claims,
     store::{Cast, Group, Proc, Store, Ticket},
     trace::fleet::{self, Fleet, Seat},
 };
@@ -19,15 +20,10 @@ pub fn ticket_of<'a>(cast: &Cast, group: &'a Group, p: Proc) -> Option<&'a Ticke
 /// The claim of a process: its number is its installation's nonce.
 pub fn claim(cast: &Cast, p: Proc) -> Holder {
     Holder {
-        node: cast.node(p).to_string(),
         name: p.to_string(),
         nonce: format!("n{p}"),
-        since: Timestamp::UNIX_EPOCH,
         reason: String::new(),
-        release: None,
-        boot_id: String::new(),
-        expected_secs: 0,
-        overdue: false,
+        ..claims::holder(&cast.node(p).to_string())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::claims;
 use jiff::Timestamp;
 use lockkeeper::core::{
     lock::semaphore::{Halt, Holder, Slots, SlotsView},
@@ -11,17 +12,7 @@ use lockkeeper::core::{
 const ROOT: &str = "/coreos.com/updateengine/rebootlock/semaphore";
 
 fn holder(node: &str) -> Holder {
-    Holder {
-        node: node.to_owned(),
-        name: node.to_owned(),
-        nonce: "n".to_owned(),
-        since: Timestamp::UNIX_EPOCH,
-        reason: "update".to_owned(),
-        release: None,
-        boot_id: String::new(),
-        expected_secs: 0,
-        overdue: false,
-    }
+    Holder { name: node.to_owned(), nonce: "n".to_owned(), ..claims::holder(node) }
 }
 
 fn here(max: u32, holders: &[&str], max_set: bool) -> Here {

@@ -305,6 +305,7 @@ async fn repacked(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::packages::plan::testing;
 
     #[test]
     fn what_dpkg_alone_knows_of_is_not_in_the_archive() {
@@ -326,15 +327,7 @@ Version: 2
 Size: 8
 SHA256: cd
 ";
-        let wanted = |arch: &str, version: &str| PackageChange {
-            name: "a".into(),
-            arch: arch.into(),
-            from: Some("3".into()),
-            to: version.into(),
-            sha256: String::new(),
-            size: 0,
-            origin: String::new(),
-        };
+        let wanted = |arch: &str, version: &str| testing::change("a", arch, Some("3"), version);
         assert_eq!(archived(&wanted("amd64", "1"), shown), None);
         assert_eq!(archived(&wanted("amd64", "3"), shown), None);
         let found = archived(&wanted("i386", "1"), shown).unwrap();

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use crate::core::lock::{
         quorum::{Cluster, Leader, Member, Place, Status},
-        semaphore::Slots,
+        semaphore::{Slots, testing},
     };
 
     fn one_member() -> Cluster {
@@ -196,15 +196,10 @@ mod tests {
 
     fn holder(node: &str, name: &str, nonce: &str) -> Holder {
         Holder {
-            node: node.to_owned(),
             name: name.to_owned(),
             nonce: nonce.to_owned(),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".to_owned(),
-            release: None,
-            boot_id: "b".to_owned(),
             expected_secs: 3600,
-            overdue: false,
+            ..testing::holder(node)
         }
     }
 

@@ -131,9 +131,9 @@ pub fn may_leave(phase: &Phase) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
 
     use super::*;
+    use crate::core::lock::semaphore::testing;
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -143,15 +143,10 @@ mod tests {
 
     fn holder(nonce: &str) -> Holder {
         Holder {
-            node: "a".into(),
             name: "web-1".into(),
             nonce: nonce.into(),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".into(),
-            release: None,
-            boot_id: "b".into(),
             expected_secs: 3600,
-            overdue: false,
+            ..testing::holder("a")
         }
     }
 

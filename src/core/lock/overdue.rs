@@ -43,22 +43,17 @@ impl Overdue {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::semaphore::{Slots, SlotsView};
+    use crate::core::lock::semaphore::{Slots, SlotsView, testing};
 
     fn holder(node: &str, expected_secs: u64) -> Holder {
         Holder {
-            node: node.into(),
             name: node.into(),
             nonce: "n".into(),
-            since: Timestamp::UNIX_EPOCH,
             reason: String::new(),
-            release: None,
-            boot_id: String::new(),
             expected_secs,
-            overdue: false,
+            ..testing::holder(node)
         }
     }
 

@@ -303,6 +303,26 @@ impl Ticket {
     }
 }
 
+/// Holders for tests.
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::{Holder, Timestamp};
+
+    pub fn holder(node: &str) -> Holder {
+        Holder {
+            node: node.to_owned(),
+            name: format!("host-{node}"),
+            nonce: format!("nonce-{node}"),
+            since: Timestamp::UNIX_EPOCH,
+            reason: "update".to_owned(),
+            release: None,
+            boot_id: "b".to_owned(),
+            expected_secs: 0,
+            overdue: false,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -310,17 +330,7 @@ mod tests {
     use super::*;
 
     fn claim(node: &str, nonce: &str) -> Holder {
-        Holder {
-            node: node.into(),
-            name: format!("host-{node}"),
-            nonce: nonce.into(),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".into(),
-            release: None,
-            boot_id: "b".into(),
-            expected_secs: 0,
-            overdue: false,
-        }
+        Holder { nonce: nonce.into(), ..testing::holder(node) }
     }
 
     fn halt(reason: &str) -> Halt {

@@ -195,22 +195,12 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::semaphore::Halt;
+    use crate::core::lock::semaphore::{Halt, testing};
 
     const LEASE: i64 = 7;
 
     fn claim(node: &str) -> Holder {
-        Holder {
-            node: node.into(),
-            name: format!("host-{node}"),
-            nonce: format!("nonce-{node}"),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".into(),
-            release: None,
-            boot_id: "b".into(),
-            expected_secs: 0,
-            overdue: false,
-        }
+        testing::holder(node)
     }
 
     fn place(create: i64) -> Place {

@@ -140,14 +140,7 @@ pub async fn verify_installed(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn layout() -> (tempfile::TempDir, Layout, PlanId) {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::system(dir.path());
-        let id = PlanId::parse(&"ab".repeat(32)).unwrap();
-        std::fs::create_dir_all(layout.plan(&id)).unwrap();
-        (dir, layout, id)
-    }
+    use crate::executor::packages::run::tests::layout;
 
     #[test]
     fn a_plan_that_cannot_be_read_is_refused_only_when_it_was_never_begun() {

@@ -267,10 +267,10 @@ fn may_go_back(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn layout() -> (tempfile::TempDir, Layout, PlanId) {
+    pub fn layout() -> (tempfile::TempDir, Layout, PlanId) {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::system(dir.path());
         let id = PlanId::parse(&"ab".repeat(32)).unwrap();

@@ -160,27 +160,19 @@ pub(super) fn as_get(answer: &TxnOpResponse) -> Option<&GetResponse> {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::{semaphore::Ticket, turn::Place};
+    use crate::core::lock::{
+        semaphore::{Ticket, testing},
+        turn::Place,
+    };
 
     fn keys() -> Keys {
         Keys::new("/p")
     }
 
     fn claim(node: &str) -> Holder {
-        Holder {
-            node: node.into(),
-            name: format!("host-{node}"),
-            nonce: format!("nonce-{node}"),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".into(),
-            release: None,
-            boot_id: "b".into(),
-            expected_secs: 0,
-            overdue: false,
-        }
+        testing::holder(node)
     }
 
     fn full() -> Slots {

@@ -160,22 +160,12 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
 
     use super::*;
+    use crate::core::lock::semaphore::testing;
 
     fn claim(node: &str, nonce: &str) -> Holder {
-        Holder {
-            node: node.into(),
-            name: node.into(),
-            nonce: nonce.into(),
-            since: Timestamp::UNIX_EPOCH,
-            reason: "update".into(),
-            release: None,
-            boot_id: "b".into(),
-            expected_secs: 0,
-            overdue: false,
-        }
+        Holder { name: node.into(), nonce: nonce.into(), ..testing::holder(node) }
     }
 
     fn group() -> Vec<String> {

@@ -136,7 +136,7 @@ mod tests {
             effect::EffectId,
             state::{Staged, Undone},
         },
-        packages::plan::{PackageChange, Plan},
+        packages::plan::{Plan, testing},
         time::{BootId, Mono, Now},
     };
 
@@ -146,15 +146,7 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        let change = PackageChange {
-            name: "tool".to_owned(),
-            arch: "amd64".to_owned(),
-            from: None,
-            to: "1".to_owned(),
-            sha256: "ab".repeat(32),
-            size: 1,
-            origin: String::new(),
-        };
+        let change = testing::change("tool", "amd64", None, "1");
         Plan::new(vec![change]).unwrap()
     }
 

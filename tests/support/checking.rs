@@ -1,0 +1,32 @@
+//! A check for updates, as the executor makes it.
+
+use lockkeeper::{
+    adapters::{layout::Layout, packages::PackageError},
+    config::settings::{Packages, Settings},
+    core::packages::choice::Origins,
+    dbus::executor::CheckReport,
+    executor::{Rules, packages},
+};
+
+/// By rules that leave nothing out.
+pub async fn check(layout: &Layout) -> Result<CheckReport, PackageError> {
+    check_by(layout, |_| {}).await
+}
+
+/// By rules that leave nothing out but what they are changed to.
+pub async fn check_by(
+    layout: &Layout,
+    change: impl FnOnce(&mut Packages),
+) -> Result<CheckReport, PackageError> {
+    let mut packages = Packages { origins: Origins::All, ..Settings::default().packages };
+    change(&mut packages);
+    let rules = Rules {
+        packages,
+        follow: None,
+        choice: "of the test".to_owned(),
+        containers: Settings::default().containers,
+        channel: None,
+        download: Settings::default().download,
+    };
+    packages::check::check(layout, &rules, None, None).await
+}

@@ -1,0 +1,18 @@
+//! A claim to a slot.
+
+use jiff::Timestamp;
+use lockkeeper::core::lock::semaphore::Holder;
+
+pub fn holder(node: &str) -> Holder {
+    Holder {
+        node: node.to_owned(),
+        name: format!("host-{node}"),
+        nonce: format!("nonce-{node}"),
+        since: Timestamp::UNIX_EPOCH,
+        reason: "update".to_owned(),
+        release: None,
+        boot_id: "boot".to_owned(),
+        expected_secs: 0,
+        overdue: false,
+    }
+}
