@@ -473,4 +473,12 @@ mod tests {
             ("canary", "no node of canary has verified 1")
         );
     }
+
+    #[test]
+    fn unstable_is_the_distribution_only_on_a_debian_without_a_version() {
+        let sid = [release("Debian", "unstable", "sid", "Debian")];
+        let takes = |text| allowed(&Origins::Distribution, Distribution::parse(text), &sid);
+        assert!(takes("ID=debian\nVERSION_CODENAME=forky\n"));
+        assert!(!takes("ID=debian\nVERSION_CODENAME=trixie\nVERSION_ID=13\n"));
+    }
 }

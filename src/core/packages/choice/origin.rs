@@ -202,7 +202,12 @@ impl Distribution {
         let made_from = ["ubuntu", "debian"].into_iter().find(|id| self.is_like(id));
         let Some(made_from) = made_from else { return (Vec::new(), Vec::new()) };
         if ["ubuntu", "debian"].contains(&self.id.as_str()) {
-            return of(&self.id, "${codename}");
+            let (mut release, security) = of(&self.id, "${codename}");
+            // Unstable has the os-release of testing, whose codename its archive does not have.
+            if self.id == "debian" && self.version.is_empty() {
+                release.push("o=Debian,n=sid".to_owned());
+            }
+            return (release, security);
         }
         let mut letters = self.id.chars();
         let capital = letters.next().map(|first| first.to_uppercase().chain(letters).collect());
