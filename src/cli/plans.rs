@@ -6,10 +6,12 @@ use jiff::Timestamp;
 
 use super::render::{line, table};
 use crate::{
+    adapters::packages,
+    config::settings::Settings,
     core::{
         cycle::verdict::Word,
         packages::{
-            choice::KeptBack,
+            choice::{KeptBack, kernel_left_out},
             plan::{PackageChange, Plan, SystemImage},
         },
     },
@@ -151,6 +153,13 @@ pub fn changelogs(found: &[Changelog]) -> String {
 fn printable(text: &str) -> String {
     let odd = |letter: &char| letter.is_control() && *letter != '\n' && *letter != '\t';
     text.chars().map(|letter| if odd(&letter) { '\u{fffd}' } else { letter }).collect()
+}
+
+/// A kernel that comes from an archive of its own, and is left out with that.
+pub(crate) fn kernel(status: &StatusDoc, settings: &Settings) -> Option<String> {
+    let origins = &settings.packages.origins;
+    let texts = origins.texts(&packages::this_distribution()).ok()??;
+    kernel_left_out(&status.kept_back, texts)
 }
 
 #[cfg(test)]

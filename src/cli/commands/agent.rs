@@ -1,5 +1,6 @@
 //! Commands that ask the agent.
 
+use std::path::Path;
 use std::{
     io::{self, IsTerminal as _, Write as _},
     time::Duration,
@@ -13,6 +14,7 @@ use crate::{
         output::{print, print_json},
         plans, render,
     },
+    config,
     core::{
         cycle::{explain::Explanation, progress::Progress},
         packages::denied::Lift,
@@ -105,11 +107,15 @@ pub async fn reboot(now: bool) -> Result<u8, CliError> {
     print("asked; `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n")
 }
 
-/// Good files may not be in force yet. Without an agent there is nothing to say.
-pub async fn say_what_is_unread() -> Result<(), CliError> {
-    let status = reach::status().await.ok();
-    if let Some(why) = status.and_then(|status| status.config_problem) {
+/// What only the agent knows about a good configuration: it was not reloaded, or it leaves the kernel out.
+pub async fn notes_on_config() -> Result<(), CliError> {
+    let Ok(status) = reach::status().await else { return Ok(()) };
+    if let Some(why) = &status.config_problem {
         print(&format!("not in force yet: {why}\n"))?;
+    }
+    let loaded = config::load(Path::new("/")).ok();
+    if let Some(kernel) = loaded.and_then(|loaded| plans::kernel(&status, &loaded.settings)) {
+        print(&format!("note: {kernel}\n"))?;
     }
     Ok(())
 }

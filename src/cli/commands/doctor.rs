@@ -16,13 +16,14 @@ use crate::{
             NodeRecord, SlotStore,
             etcd::{Access, EtcdStore},
         },
-        neighbours, node, packages, scripts,
+        neighbours, node, scripts,
         systemd::Systemd,
     },
     cli::{
         args::Target,
         error::{CliError, TROUBLE},
         output::{print, print_json},
+        plans::kernel,
         render,
     },
     config::{
@@ -33,7 +34,6 @@ use crate::{
     core::{
         doctor::{Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, examine, in_trouble},
         lock::semaphore::{MEMBERS_GROUP, SlotsView},
-        packages::choice::kernel_left_out,
         workloads::outlook::Outlook,
     },
     dbus::agent::{ControlProxy, StatusDoc, StatusProxy},
@@ -245,13 +245,6 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
     let all = programs.chain(commands);
     all.filter_map(|(name, program)| Some(format!("{name} cannot be run: {}", program.err()?)))
         .collect()
-}
-
-/// A kernel that comes from an archive of its own, and is left out with that.
-fn kernel(status: &StatusDoc, settings: &Settings) -> Option<String> {
-    let origins = &settings.packages.origins;
-    let texts = origins.texts(&packages::this_distribution()).ok()??;
-    kernel_left_out(&status.kept_back, texts)
 }
 
 async fn status(bus: &zbus::Connection) -> Result<StatusDoc, String> {

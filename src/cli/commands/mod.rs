@@ -72,7 +72,7 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Config(args) => {
             let code = config::run(&args, Path::new("/"), &mut io::stdout(), &mut io::stderr())?;
             if code == 0 && args.is_about_this_machine() {
-                agent::say_what_is_unread().await?;
+                agent::notes_on_config().await?;
             }
             Ok(code)
         }

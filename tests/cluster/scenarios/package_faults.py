@@ -9,6 +9,7 @@ from lab.node import Node
 from lab.wait import until
 
 PACKAGES = ["lab-a", "lab-b"]
+KERNEL = "proxmox-default-kernel"
 SETTINGS = """
 strategy = "{strategy}"
 check = {{ first = "1s", interval = "10m", spread = "0s" }}
@@ -116,10 +117,13 @@ class Case:
 
 def scenario(lab: Lab) -> None:
     [node] = lab.boot(["web-1"], members=1, with_workloads=False)
-    for name in PACKAGES:
+    for name in (*PACKAGES, KERNEL):
         lab.repo.custom(name, "1.0", conffile="first\n" if name == "lab-b" else "")
     lab.repo.publish()
-    lab.install([node], ["lockkeeper", *PACKAGES])
+    vendor = "/var/lib/apt/lists/vendor_InRelease"
+    said = node.script(f"apt-get -qq update; echo 'Origin: Proxmox' > {vendor}; apt-get -qy install lockkeeper; rm {vendor}")
+    assert 'add "o=Proxmox" to packages.origins' in said, said
+    lab.install([node], [*PACKAGES, KERNEL])
     case = Case(lab, node)
     case.configure("off")
     for story in (
@@ -161,6 +165,12 @@ def not_an_origin(case: Case) -> None:
     case.check()
     assert case.kept() == {"lab-a": "origin", "lab-b": "origin"}, case.kept()
     case.unchanged()
+    case.lab.repo.custom(KERNEL, "2.0")
+    case.lab.repo.publish()
+    case.check()
+    for command in ("config check", "doctor"):
+        said = case.node.rebootctl(*command.split(), check=False).stdout
+        assert f"{KERNEL} comes from" in " ".join(said.split()) and '"o=Lab,n=lab"]' in said, said
     case.configure(origins='["o=Lab,n=lab"]')
     case.updated()
     case.configure()
