@@ -1,8 +1,8 @@
 //! Commands that ask the agent.
 
-use std::path::Path;
 use std::{
     io::{self, IsTerminal as _, Write as _},
+    path::Path,
     time::Duration,
 };
 
@@ -16,7 +16,11 @@ use crate::{
     },
     config,
     core::{
-        cycle::{explain::Explanation, progress::Progress},
+        cycle::{
+            explain::Explanation,
+            progress::Progress,
+            verdict::{Verdict, Word},
+        },
         packages::denied::Lift,
         workloads::outlook::Outlook,
     },
@@ -56,8 +60,11 @@ pub async fn plan(json: bool) -> Result<u8, CliError> {
     if !json && let Some(text) = plans::not_looked(&status) {
         return print(text);
     }
-    let StatusDoc { staged, kept_back, also, .. } = status;
-    let doc = SupplyDoc { staged, kept_back, problem: None, also, details: None };
+    let StatusDoc { staged, kept_back, verdict, mut also, .. } = status;
+    let fails = |verdict: &Verdict| verdict.is(Word::CheckFailed) || verdict.is(Word::StageFailed);
+    also.extend(Some(verdict).filter(fails));
+    let problem = also.iter().find(|verdict| fails(verdict)).cloned();
+    let doc = SupplyDoc { staged, kept_back, problem, also, details: None };
     let doc = with_details(doc).await;
     if json { print_json(&doc) } else { print(&plans::supply(&doc, clock::wall())) }
 }

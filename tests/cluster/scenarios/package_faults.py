@@ -201,6 +201,8 @@ def missing(case: Case) -> None:
     case.lab.repo.lose("lab-b", case.next)
     said = case.check()
     assert "lab-b" in said and "404" in said, said
+    plan = case.node.rebootctl("plan").stdout
+    assert "404" in plan and "nothing to install" not in plan, plan
     case.unchanged()
     case.offer()
     case.updated()
