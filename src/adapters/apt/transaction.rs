@@ -99,7 +99,11 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
     }
     let lacks = installed::lacks(&ready.plan, &installed::query(layout).await?);
     let (after, log) = (repair::snapshot(layout).await?, ready.log.read()?);
-    let outcome = judge(lacks, &ready.before, &after, &faults::reasons(&log));
+    let reasons = faults::reasons(&log);
+    let outcome = judge(lacks, &ready.before, &after, &reasons);
+    if matches!(outcome, Outcome::Complete) && !reasons.is_empty() {
+        tracing::warn!("everything is installed, but there were errors: {reasons}");
+    }
     if matches!(outcome, Outcome::Failed { .. }) {
         let blamed = faults::blamed(&log);
         let memory = faulty::recall(layout)?.with(&ready.plan, &blamed, clock::wall());

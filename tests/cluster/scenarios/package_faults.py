@@ -128,7 +128,7 @@ def scenario(lab: Lab) -> None:
     case.configure("off")
     for story in (
         held, denied, not_an_origin, conflicting, conffile_changed, missing, corrupted, expired,
-        hung_up_on, locked, full_at_unpack, failing_postinst, failing_prerm,
+        hung_up_on, failing_hook, locked, full_at_unpack, failing_postinst, failing_prerm,
     ):
         story(case)
         lab.say(f"{story.__name__}: as documented")
@@ -239,6 +239,16 @@ def hung_up_on(case: Case) -> None:
     case.unchanged()
     case.lab.repo.hang_up_on(None)
     case.updated()
+
+
+def failing_hook(case: Case) -> None:
+    """A hook of apt's fails after dpkg has finished: the update stays, and the journal quotes the hook."""
+    hook = "/etc/apt/apt.conf.d/90hook"
+    case.node.write(hook, 'DPkg::Post-Invoke { "echo no report | tr a-z A-Z; exit 11"; };\n')
+    case.offer()
+    case.updated()
+    until("the journal quotes it", lambda: "NO REPORT" in case.node.journal(), 10)
+    case.node.path(hook).unlink()
 
 
 def locked(case: Case) -> None:
