@@ -1,5 +1,7 @@
 //! What an admin does not want to be disturbed: a *yes* keeps a cycle from going on.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -7,6 +9,9 @@ use super::{
     verdict::{Verdict, Word},
 };
 use crate::core::workloads::health::Evidence;
+
+/// How long after a boot the clock is given to synchronise.
+pub const CLOCK_WAIT: Duration = Duration::from_secs(600);
 
 /// What kind of blocker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,6 +25,8 @@ pub enum Kind {
     Alerts,
     /// The machine runs on battery.
     Power,
+    /// The clock may not have been set yet.
+    Clock,
     /// What is staged would be refused.
     Plan,
     /// A job or a deployment is at work, or something is still starting.
@@ -44,6 +51,7 @@ impl Kind {
             Self::Plan => {
                 Verdict::new(Word::PlanRefused, format!("what is staged is not installed: {text}"))
             }
+            Self::Clock => Verdict::new(Word::ClockUnset, text),
             Self::Trial => Verdict::new(Word::ImageTried, text),
             Self::Power => Verdict::new(Word::OnBattery, format!("on battery: {text}")),
             Self::PackagesAtWork => {
@@ -67,6 +75,7 @@ impl Kind {
             Self::Alerts => "which alerts fire",
             Self::Work => "what is at work",
             Self::Plan => "whether what is staged may be installed",
+            Self::Clock => "whether the clock is right",
             Self::Trial => "whether an image is tried by hand",
             Self::Power => "whether the machine runs on battery",
             Self::PackagesAtWork | Self::PackagesBroken | Self::PackagesChanged => {
@@ -87,6 +96,17 @@ pub struct Blocker {
 }
 
 impl Blocker {
+    /// Without a battery, a clock starts at the time of the last shutdown, which may lie in a window. The wait
+    /// has an end, because some machines never synchronise their clock.
+    #[must_use]
+    pub fn clock(uptime: Duration, synchronised: bool) -> Self {
+        let why = "the clock is not synchronised yet, so the schedule cannot be trusted; waiting until it \
+                   is, or until ten minutes after the boot";
+        let doubtful = !synchronised && uptime < CLOCK_WAIT;
+        let reasons = vec![why.to_owned()];
+        Self::new(Kind::Clock, if doubtful { Evidence::Yes { reasons } } else { Evidence::No })
+    }
+
     /// What was seen of one kind.
     #[must_use]
     pub fn new(kind: Kind, evidence: Evidence) -> Self {
@@ -111,6 +131,8 @@ pub fn clear(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
     let counts = |blocker: &&Blocker| match blocker.kind {
         // Who asks for a reboot now is usually logged in.
         Kind::Users => !job.now,
+        // It matters only for the window.
+        Kind::Clock => !job.now,
         Kind::PackagesBroken => job.plan.is_none() || job.at_boot,
         Kind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
         _ => true,
@@ -159,5 +181,16 @@ mod tests {
         ] {
             assert_eq!(code(true, &[Blocker::new(kind, evidence)]), expected, "{kind:?}");
         }
+    }
+
+    #[test]
+    fn a_clock_that_is_not_set_after_a_boot_opens_no_window() {
+        let code =
+            |now, seen: &[Blocker]| clear(&Job { now, ..Job::default() }, seen).map_err(|v| v.code);
+        let clock = |secs, synchronised| [Blocker::clock(Duration::from_secs(secs), synchronised)];
+        assert_eq!(code(false, &clock(20, false)), Err("clock-unset".to_owned()));
+        assert_eq!(code(false, &clock(20, true)), Ok(()));
+        assert_eq!(code(false, &clock(600, false)), Ok(()));
+        assert_eq!(code(true, &clock(20, false)), Ok(()));
     }
 }

@@ -88,6 +88,7 @@ words! {
     WindowTooShort = "window-too-short", None;
     Spread = "spread", None;
     Frozen = "frozen", None;
+    ClockUnset = "clock-unset", None;
     Inhibited = "inhibited", Later;
     UsersLoggedIn = "users-logged-in", Later;
     AtWork = "at-work", Later;

@@ -6,7 +6,7 @@ use tracing::{info, warn};
 
 use super::context::{Answer, Context, READY, flushed, still_held};
 use crate::{
-    adapters::{alerts, lock::SlotStore, node, power, systemd::Systemd},
+    adapters::{alerts, clock, lock::SlotStore, node, power, systemd::Systemd},
     config::settings::{Battery, Blockers, Users},
     core::{
         cycle::{
@@ -28,11 +28,13 @@ use crate::{
 const LAST_CALL: Duration = Duration::from_secs(10);
 
 /// Looks for what forbids a disturbance. `repairs`: it is to finish packages that are half installed.
+/// `scheduled`: there are windows or freezes.
 pub(super) async fn probe(
     context: Context,
     wish: Blockers,
     job: Option<Job>,
     repairs: bool,
+    scheduled: bool,
 ) -> Answer {
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.inhibitors().await;
@@ -42,6 +44,10 @@ pub(super) async fn probe(
         Err(why) => vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why })],
     });
     blockers.push(Blocker::new(Kind::Work, at_work(&context).await));
+    let uptime = clock::since_boot();
+    if scheduled && uptime < blocker::CLOCK_WAIT {
+        blockers.push(Blocker::clock(uptime, systemd.clock_synchronised().await.unwrap_or(false)));
+    }
     if let Some(job) = &job {
         let kind = if job.plan.is_some() { Kind::Plan } else { Kind::Trial };
         blockers.push(Blocker::new(kind, refused(&context, job.plan.as_ref()).await));

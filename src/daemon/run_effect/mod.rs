@@ -157,7 +157,9 @@ impl Runner {
                 let job = state.phase.job().cloned();
                 let repairs = job.as_ref().is_some_and(|job| gate::repairs(state, job));
                 let wish = settings.blockers.clone();
-                self.spawn(word, id, leaving::probe(context, wish, job, repairs));
+                let schedule = &settings.schedule;
+                let scheduled = !(schedule.windows.is_empty() && schedule.freezes.is_empty());
+                self.spawn(word, id, leaving::probe(context, wish, job, repairs, scheduled));
             }
             Effect::Drain => {
                 let notice = settings.blockers.clone();
