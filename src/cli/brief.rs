@@ -34,6 +34,7 @@ pub fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         Word::UpdateWaits,
         Word::SecurityWaits,
         Word::SourceSilent,
+        Word::CanarySilent,
         Word::NoRoom,
     ]
     .map(said);

@@ -1,4 +1,4 @@
-//! The canary's and the follower's part in a check; what is allowed is decided in `core::canary`.
+//! The canary's and the follower's part in a check; what is allowed is decided in `core::packages::canary`.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,10 @@ use crate::{
         clock, layout::Layout, lock::SlotStore, package_manager, state_file, systemd::Systemd,
     },
     config::settings::Canary,
-    core::packages::canary::{Ripe, SCHEMA, Soaking, Verified},
+    core::{
+        cycle::verdict::Verdict,
+        packages::canary::{Ripe, SCHEMA, Soaking, Verified},
+    },
     observe::logging::chain,
 };
 
@@ -82,26 +85,29 @@ async fn packages(layout: &Layout) -> Result<BTreeMap<String, String>, String> {
     manager.installed().await.map_err(|error| chain(&error))
 }
 
-/// What the canary group allows now; `None` when none is followed. What it has verified is remembered
-/// under `state`, with the time it was seen first.
+/// What the canary group allows now, and a verdict if it is silent; `None` when none is followed. What it has
+/// verified is remembered under `state`, with the time it was seen first.
 pub(super) async fn ripe(
     store: &SlotStore,
     canary: &Canary,
     state: &Path,
-) -> Result<Option<Ripe>, String> {
+) -> Result<Option<(Ripe, Option<Verdict>)>, String> {
     let Some(group) = &canary.follow else { return Ok(None) };
     let verified = store.verified(group).await.map_err(|error| chain(&error))?;
     let views = store.view(std::slice::from_ref(group)).await.map_err(|error| chain(&error))?;
+    let alive = store.has_canary(group).await.map_err(|error| chain(&error))?;
     let file = path(state);
     let mut soaking = remembered(&file, group);
     let now = clock::wall();
     soaking.look(&verified, now);
+    let silent = soaking.hear(alive, now);
     state_file::write(&file, &soaking).map_err(|error| chain(&error))?;
     let halt = views.get(group).and_then(|view| view.slots.halt.as_ref());
-    Ok(Some(match halt {
+    let ripe = match halt {
         Some(halt) => Ripe::halted(format!("{} ({})", halt.reason, halt.by)),
         None => soaking.ripe(canary.soak, now),
-    }))
+    };
+    Ok(Some((ripe, silent)))
 }
 
 /// A memory that cannot be read is none: then everything soaks anew.

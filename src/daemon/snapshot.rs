@@ -114,7 +114,7 @@ impl Snapshot {
     /// The same, with these, which decide nothing.
     #[must_use]
     pub fn with_notes<'a>(mut self, notes: impl Iterator<Item = &'a Verdict>) -> Self {
-        self.explanation.also.extend(notes.cloned());
+        notes.for_each(|note| self.explanation.add(note.clone()));
         self
     }
 

@@ -288,6 +288,14 @@ impl SlotStore {
         }
     }
 
+    /// Whether a machine that has verified something for `group` was heard within the last minute.
+    pub async fn has_canary(&self, group: &str) -> Result<bool, StoreError> {
+        match self {
+            Self::Etcd(store) => store.has_canary(group).await,
+            Self::Local(_) | Self::FleetLock(_) => Err(no_canaries()),
+        }
+    }
+
     /// The nodes whose agent has been heard within the last minute.
     ///
     /// # Errors

@@ -32,6 +32,17 @@ pub struct Explanation {
     pub also: Vec<Verdict>,
 }
 
+impl Explanation {
+    /// Adds what is known apart from the state. Behind a silent canary, no machine is up to date.
+    pub fn add(&mut self, note: Verdict) {
+        if note.is(Word::CanarySilent) && self.verdict.is(Word::UpToDate) {
+            self.verdict = note;
+        } else {
+            self.also.push(note);
+        }
+    }
+}
+
 /// Explains `state`. Every wait has a reason: there is always a verdict.
 #[must_use]
 pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {

@@ -58,6 +58,7 @@ words! {
     UpdateWaits = "update-waits", Soon;
     SecurityWaits = "security-waits", Soon;
     CheckSlow = "check-slow", Soon;
+    CanarySilent = "canary-silent", Soon;
     DiskFull = "disk-full", Now;
     SourceSilent = "source-silent", Later;
     NoRoom = "no-room", Now;

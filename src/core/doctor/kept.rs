@@ -54,6 +54,7 @@ fn mends(word: Word) -> Vec<String> {
             "systemctl status 'lockkeeper-fetch-*'  # what it waits for",
             "journalctl -u lockkeeper-executor -n 50",
         ],
+        Word::CanarySilent => &["rebootctl nodes  # which machines are heard"],
         Word::DiskFull => &["df -h"],
         Word::SourceSilent => &["apt-get update  # shows what is wrong with it"],
         Word::RebootLimit => &["rebootctl reboot  # once it is known what asks for it"],

@@ -13,6 +13,8 @@ use std::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::core::cycle::verdict::{Verdict, Word};
+
 /// Format of [`Verified`] and [`Soaking`].
 pub const SCHEMA: u32 = 1;
 
@@ -39,6 +41,9 @@ pub struct Soaking {
     pub group: String,
     /// `name:arch` → version → when it was seen first, by this node's clock.
     pub since: BTreeMap<String, BTreeMap<String, Timestamp>>,
+    /// Since when no check has found a canary alive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_since: Option<Timestamp>,
 }
 
 /// What a look at the canary group allows.
@@ -56,7 +61,18 @@ impl Soaking {
     /// Nothing was seen yet.
     #[must_use]
     pub fn new(group: &str) -> Self {
-        Self { schema: SCHEMA, group: group.to_owned(), since: BTreeMap::new() }
+        Self { schema: SCHEMA, group: group.to_owned(), since: BTreeMap::new(), silent_since: None }
+    }
+
+    /// Notes whether any canary is `alive`. If none is, nothing new will be verified, and the verdict says so.
+    pub fn hear(&mut self, alive: bool, now: Timestamp) -> Option<Verdict> {
+        self.silent_since = (!alive).then(|| self.silent_since.unwrap_or(now).min(now));
+        let text = format!(
+            "this machine follows group {}, where no canary is heard, so it gets no new updates: start a \
+             machine with canary.publish = true in that group, or correct canary.follow",
+            self.group
+        );
+        Some(Verdict::new(Word::CanarySilent, text).since(self.silent_since?))
     }
 
     /// Takes a look at `verified`: what is new begins to soak, and what no canary has any more is
@@ -189,5 +205,16 @@ mod tests {
         assert!(!may(&soaking.ripe(DAY, at(33)), "1"));
         assert!(may(&soaking.ripe(DAY, at(34)), "1"));
         assert!(!may(&soaking.ripe(Duration::MAX, at(1_000_000)), "1"));
+    }
+
+    #[test]
+    fn silence_counts_from_the_first_check_without_a_canary() {
+        let mut soaking = Soaking::new("canary");
+        for (secs, alive, since) in
+            [(1, false, Some(1)), (2, false, Some(1)), (3, true, None), (4, false, Some(4))]
+        {
+            let verdict = soaking.hear(alive, Timestamp::from_second(secs).unwrap());
+            assert_eq!(verdict.map(|verdict| verdict.since.unwrap().as_second()), since);
+        }
     }
 }

@@ -264,7 +264,9 @@ async fn check(context: Context) -> Answer {
         return Ok(Outcome::Metered(why));
     }
     context.tell_followers().await;
-    let verified = match canary::ripe(&context.store, &context.canary, &context.state_dir).await? {
+    let (ripe, silent) =
+        canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
+    let verified = match ripe {
         Some(ripe) => serde_json::to_string(&ripe).map_err(|error| chain(&error))?,
         None => String::new(),
     };
@@ -282,7 +284,7 @@ async fn check(context: Context) -> Answer {
     });
     let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer?)?;
     context.show(stale);
-    let _ = context.inputs.send(Input::Notes(notes));
+    let _ = context.inputs.send(Input::Notes(notes.into_iter().chain(silent.flatten()).collect()));
     context.omaha.looked(context.channel.as_ref(), release.as_ref());
     let again = channel::show(&context, release, unseen);
     images::begin(&context, executor);

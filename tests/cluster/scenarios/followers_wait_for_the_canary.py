@@ -42,6 +42,13 @@ def scenario(lab: Lab) -> None:
     canary.look()
     lab.wait_updated(nodes, "3.1", GOOD, 240)
 
+    # The canary is gone, as etcd shows it a minute later; the other follower has misspelt its group.
+    canary.script(f"systemctl stop lockkeeperd; etcdctl del /lockkeeper/v1/alive/{canary.id}")
+    lab.configure(followers[1], canary='follow = "canaries"')
+    for node in followers:
+        until("it says so", lambda n=node: n.explain()["verdict"]["code"] == "canary-silent", 30, seen=node.explain)
+        assert "canary-silent" in node.rebootctl("doctor", check=False).stdout
+
 
 def waits(node) -> bool:
     """Is something kept back until the canary has had it for the soak time?"""

@@ -7,7 +7,7 @@ use std::{
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
 
-use super::{EtcdStore, PAGE, ROUNDS, alive::Life, client::Call, route, value::encode};
+use super::{EtcdStore, PAGE, ROUNDS, alive::Life, client::Call, keys, route, value::encode};
 use crate::{
     adapters::lock::{error::StoreError, node_record::NodeRecord, stored::parse},
     core::{cycle::state::IN_SERVICE, packages::canary::Verified},
@@ -96,6 +96,22 @@ impl EtcdStore {
         let prefix = self.keys.all_verified(group);
         let found = self.pool.all(&prefix, PAGE_OF_PACKAGES, GetOptions::new()).await?;
         found.iter().map(|kv| parse(kv.value(), &String::from_utf8_lossy(kv.key()))).collect()
+    }
+
+    /// See [`crate::adapters::lock::SlotStore::has_canary`].
+    pub(in crate::adapters::lock) async fn has_canary(
+        &self,
+        group: &str,
+    ) -> Result<bool, StoreError> {
+        let prefix = self.keys.all_verified(group);
+        for canary in self.pool.all(&prefix, PAGE, GetOptions::new().with_keys_only()).await? {
+            let key = String::from_utf8_lossy(canary.key());
+            let alive = self.keys.alive(&keys::node_of(key.strip_prefix(&prefix).unwrap_or(&key)));
+            if self.pool.get(&alive, GetOptions::new().with_count_only()).await?.count() > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// See [`crate::adapters::lock::SlotStore::nodes`].
