@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     adapters::{node, readable},
-    config::{self, ConfigErrors, Effective, Loaded},
+    config::{self, ConfigErrors, Effective, Loaded, unused::unused},
 };
 
 /// Origins are aligned behind lines up to this many characters.
@@ -126,6 +126,7 @@ fn check(
         writeln!(out, "{}: read", file.display())?;
     }
     in_vain(loaded, out)?;
+    unused(loaded.settings.strategy, &loaded.keys).try_for_each(|line| writeln!(out, "{line}"))?;
     if let Some(agent) = agent {
         let closed = loaded.files.iter().filter_map(|file| closed(file, agent)).collect::<Vec<_>>();
         if !closed.is_empty() {

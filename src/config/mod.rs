@@ -27,6 +27,7 @@ pub mod settings;
 pub mod show;
 mod suggest;
 mod times;
+pub mod unused;
 mod validate;
 mod value;
 mod zones;

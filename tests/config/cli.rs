@@ -258,3 +258,19 @@ fn an_instant_without_offset_is_refused() {
         assert!(error.to_string().contains("with its offset"), "{error}");
     }
 }
+
+#[test]
+fn a_key_that_the_strategy_ignores_is_named() {
+    let rest = "lock.settle = \"10m\"\nfleet_lock.url = \"http://localhost:3333\"\n";
+    for (strategy, named) in
+        [("fleet-lock", &["lock.settle"][..]), ("reboot", &["fleet_lock.url"]), ("off", &[])]
+    {
+        let machine = Machine::new(&[(ETC, &format!("strategy = {strategy:?}\n{rest}"))]);
+        let ran = run_config(&machine, "check");
+        let found = ran
+            .out
+            .lines()
+            .filter_map(|line| line.split_once(" has no effect")?.0.rsplit(' ').next());
+        assert_eq!((ran.code, found.collect::<Vec<_>>().as_slice()), (0, named), "{}", ran.out);
+    }
+}
