@@ -75,6 +75,7 @@ pub fn machine(agent: Agent) -> Machine {
         failing: Vec::new(),
         folder_moved: None,
         root_forgets: None,
+        credential_denied: None,
         kernel_left_out: None,
         at_risk: Vec::new(),
     }
@@ -140,6 +141,7 @@ fn every_state_of_etcd_has_its_finding() {
             Trouble,
             "sees no leader",
         ),
+        (with(cluster(3), 3, learner), "learner", Note, "m3 is a learner"),
         (with(cluster(4), 4, learner), "learner", Note, "m4 is a learner"),
         (with(silent(cluster(4), 4), 4, learner), "learner-ill", Warning, "connection refused"),
         (endpoint(Err("refused")), "endpoint-dead", Warning, "refused"),

@@ -1,6 +1,6 @@
 //! `doctor`: gathers the facts; what they mean is decided in the core.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path};
 
 use serde::Serialize;
 
@@ -88,7 +88,9 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
     let neighbours = neighbours::look(root, apt_config).await.map_err(|error| chain(&error));
     let (status, clock, outlook) = on_the_bus().await;
     let read = status.as_ref().ok().zip(settings.as_ref().ok());
+    let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
     let machine = Machine {
+        credential_denied: on_etcd.and_then(credential_denied),
         mode: mode(&settings),
         clock,
         neighbours,
@@ -101,11 +103,21 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
         at_risk: outlook.at_risk().collect(),
         failing: outlook.checks,
     };
-    let store = match &settings {
-        Ok(settings) if settings.strategy == Strategy::EtcdLock => Some(configured(settings).await),
-        Ok(_) | Err(_) => None,
+    let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
+        Some(settings) => Some(configured(settings).await),
+        None => None,
     };
     Facts { machine: Some(machine), store }
+}
+
+/// A file for etcd that this user may not read. That says nothing about the agent.
+fn credential_denied(settings: &Settings) -> Option<String> {
+    let Access { ca_file, cert_file, key_file, password_file, .. } = Access::from(&settings.etcd);
+    let mut files = [ca_file, cert_file, key_file, password_file].into_iter().flatten();
+    let denied = files.find(|file| {
+        File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    });
+    denied.map(|file| file.display().to_string())
 }
 
 /// The lock that this machine's configuration names.

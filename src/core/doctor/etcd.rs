@@ -403,6 +403,8 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
             "etcd has one member: while its machine reboots nobody takes or gives back a slot, which is \
              safe; if its disk is lost, so is the lock (it can be set up anew, empty)",
         )),
+// A learner is the third member already, and its own finding says how to promote it.
+2 if cluster.members.len() > voters => None,
         2 => Some(
             warning(
                 "two-members",

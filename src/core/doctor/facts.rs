@@ -44,6 +44,8 @@ pub struct Machine {
     pub folder_moved: Option<String>,
     /// What is installed is gone after the next boot.
     pub root_forgets: Option<String>,
+    /// A file for etcd that the asking user may not read, so that etcd was not examined.
+    pub credential_denied: Option<String>,
     /// The kernel comes from an archive that is left out: the line that lets it in.
     pub kernel_left_out: Option<String>,
     /// The admin's checks that fail already: a sentence each.

@@ -17,6 +17,7 @@ pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
         .into_iter()
         .chain(of_files)
         .flatten()
+        .chain(machine.credential_denied.as_deref().map(not_examined))
         .chain(kept::examine(explained))
         .chain(kept::halts(halts.unwrap_or_default()))
         .chain(neighbours::examine(machine))
@@ -132,6 +133,12 @@ fn memory(machine: &Machine) -> Option<Finding> {
     let text = machine.root_forgets.as_ref()?;
     let look = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
     Some(trouble("root-forgets", text).mend([look]))
+}
+
+fn not_examined(file: &str) -> Finding {
+    let text =
+        format!("you may not read {file}, so only the agent's view of the lock was examined");
+    note("etcd-not-examined", text).mend(["sudo rebootctl doctor".to_owned()])
 }
 
 fn kernel(machine: &Machine) -> Option<Finding> {

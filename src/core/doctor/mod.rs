@@ -54,6 +54,7 @@ mod testing {
             failing: Vec::new(),
             folder_moved: None,
             root_forgets: None,
+            credential_denied: None,
             kernel_left_out: None,
             at_risk: Vec::new(),
         }

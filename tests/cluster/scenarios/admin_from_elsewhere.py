@@ -4,6 +4,7 @@ what happened. Without a certificate nobody gets in.
 """
 
 import json
+import re
 import subprocess
 from pathlib import Path
 
@@ -48,6 +49,12 @@ def scenario(lab: Lab) -> None:
     refused = admin.run("status", certificates=False, check=False)
     assert refused.returncode == 5 and refused.stderr.strip(), (refused.returncode, refused.stdout, refused.stderr)
     lab.say(f"without a certificate: {refused.stderr.strip()}")
+
+    # A monitor's own user cannot read the agent's key, which is no trouble of the fleet.
+    key = re.findall(r'key_file = "(.*)"', lab.etcd.access)[0]
+    nodes[0].script(f"chown lockkeeper:etcd {key}; chmod 640 {key}")
+    monitor = nodes[0].run("runuser", "-u", "nobody", "--", "rebootctl", "doctor", check=False)
+    assert monitor.returncode == 0 and "etcd-not-examined" in monitor.stdout, monitor
 
     admin.run("lock", GONE, "--reason", "burnt down", "--expected", "1s")
     lab.offer("2.0", PACKAGES)
