@@ -98,7 +98,14 @@ pub(super) fn cause(error: &reqwest::Error) -> String {
     while let Some(source) = innermost.source() {
         innermost = source;
     }
-    match innermost.to_string().strip_prefix("invalid peer certificate: ") {
+    let said = innermost.to_string();
+    if said.contains("InvalidContentType") {
+        return "it does not speak TLS: should the URL begin with http://?".to_owned();
+    }
+    if innermost.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
+        return "its answer is not HTTP: should the URL begin with https://?".to_owned();
+    }
+    match said.strip_prefix("invalid peer certificate: ") {
         Some(why) => format!("its certificate is not accepted: {why}"),
         None => plain(innermost),
     }

@@ -86,14 +86,29 @@ impl Handler {
             Err(error) => Err(error),
         };
         match given_back {
-            Ok(held) => {
-                if held {
-                    info!(group, ?id, name = client.name, "gave its slot back");
-                }
+            Ok(true) => {
+                info!(group, ?id, name = client.name, "gave its slot back");
                 Answer::Ok
             }
+            Ok(false) if client.nonce.is_empty() => self.nothing_freed(&client.params).await,
+            Ok(false) => Answer::Ok,
             Err(error) => failed(&error),
         }
+    }
+
+    /// A slot that an agent took in etcd itself is not the hub's to free, and whoever tries must learn that.
+    async fn nothing_freed(&self, ClientParams { id, group }: &ClientParams) -> Answer {
+        let view = match self.store.view(std::slice::from_ref(group)).await {
+            Ok(mut views) => views.remove(group).unwrap_or_default(),
+            Err(error) => return failed(&error),
+        };
+        let of_an_agent = |holder: &&Holder| holder.nonce != NONCE && !holder.by_hand();
+        let Some(holder) = view.slots.holder(id).filter(of_an_agent) else { return Answer::Ok };
+        let name = &holder.name;
+        let why = format!(
+            "{name} took this slot in etcd, not here: free it with `rebootctl unlock --endpoint`"
+        );
+        Answer::duplicate(why, view)
     }
 
     /// The slot of this client's id, and its group, when it is known to be another installation's:

@@ -316,3 +316,13 @@ async fn a_waiting_client_is_told_when_to_ask_again() {
     lock(&url, "a", "g").await;
     assert_eq!(lock(&url, "b", "g").await.header("retry-after"), Some("7"));
 }
+
+#[tokio::test]
+async fn the_slot_of_an_agent_with_etcd_is_not_reported_as_given_back() {
+    let (_dir, store, url) = hub().await;
+    store.acquire(&["g".to_owned()], &claims::holder("a"), |_| ()).await.unwrap();
+    let refused = unlock(&url, "a", "g").await;
+    assert_eq!(refused.status, 409);
+    assert!(refused.problem().1.contains("rebootctl unlock"));
+    assert_eq!(holders(&store).await, ["a"]);
+}

@@ -289,3 +289,24 @@ async fn a_server_that_says_when_to_ask_again_is_asked_then() {
     acquire(&client(&server.url)).await.0.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(1));
 }
+
+#[tokio::test]
+async fn a_web_page_grants_no_slot() {
+    let portal = Replay::of([ok("<!DOCTYPE html>\n<title>Welcome</title>")]).await;
+    let error = acquire(&client(&portal.url)).await.0.unwrap_err().to_string();
+    assert!(error.contains("answers with a web page"), "{error}");
+}
+
+#[tokio::test]
+async fn a_url_with_the_wrong_scheme_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain =
+        serve(SlotStore::Local(LocalStore::new(dir.path().join("slots.json"))), RULES).await;
+    let tls_alert = Replay::of(["\x15\x03\x03\x00\x02\x02\x32".to_owned()]).await;
+    for (url, advice) in
+        [(plain.replace("http:", "https:"), "with http://?"), (tls_alert.url, "with https://?")]
+    {
+        let error = release(&client(&url)).await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+}

@@ -202,6 +202,9 @@ impl Http {
         let status = answer.status();
         if status.is_success() {
             let token = header(answer.headers(), TOKEN_HEADER).and_then(|text| text.parse().ok());
+            if token.is_none() && is_web_page(&read(&mut answer, LONGEST_BODY).await) {
+                return Err(self.unusable("it answers with a web page, so it is no FleetLock server: correct fleet_lock.url"));
+            }
             return Ok(token.unwrap_or_default());
         }
         let retry_after = header(answer.headers(), RETRY_AFTER.as_str())
@@ -280,6 +283,13 @@ async fn read(answer: &mut reqwest::Response, longest: usize) -> Vec<u8> {
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
+}
+
+/// A portal or a catch-all site says 200 to everything. The content type does not tell: small lock servers
+/// send `text/html` by default.
+fn is_web_page(body: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(body).to_lowercase();
+    text.contains("<!doctype html") || text.contains("<html")
 }
 
 /// What is said of an answer that is not the protocol's.
