@@ -1,16 +1,25 @@
 //! With which lock the agent begins, and when it may take another.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::time::timeout;
+use tracing::warn;
 
 use super::{error::AgentError, paths::Paths};
 use crate::{
-    adapters::state_file,
-    config::settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings},
+    adapters::{lock::configured, node, state_file},
+    config::settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings, Strategy},
     core::cycle::state::{Phase, State, Task},
+    observe::logging::chain,
 };
 
 /// Tries to take a ticket back before a store that cannot be reached is left behind.
 pub(super) const LEAVE_TRIES: u32 = 3;
+/// How long etcd is given to forget this machine.
+const GOODBYE: Duration = Duration::from_secs(30);
 
 /// No slot is held in this state, and no ticket that would not expire by itself.
 pub(super) fn without_lock(state: &State) -> bool {
@@ -40,9 +49,36 @@ pub(super) fn in_force(
         had => match (state_file::write(&lock_path(paths), &wanted), had) {
             // The other one waits until that can be written down.
             (Err(error), Some(had)) if error.is_full() => Ok(loaded.with_lock(had)),
-            (written, _) => written.map(|()| loaded).map_err(AgentError::from),
+            (written, had) => {
+                written?;
+                if let Some(had) = had {
+                    leave_fleet(paths, &loaded.clone().with_lock(had), &loaded);
+                }
+                Ok(loaded)
+            }
         },
     }
+}
+
+/// A machine that from now on reboots without telling etcd takes its record along: load balancers would go on
+/// sending it requests while it is down. With strategy "off" it never goes down, so its record stays.
+pub(super) fn leave_fleet(paths: &Paths, old: &Settings, new: &Settings) {
+    let reboots_unseen = matches!(new.strategy, Strategy::Reboot | Strategy::FleetLock);
+    if old.strategy != Strategy::EtcdLock || !reboots_unseen {
+        return;
+    }
+    let store = configured::store(old, &paths.state_dir);
+    let Ok(node) = node::id() else { return };
+    tokio::spawn(async move {
+        let why = match timeout(GOODBYE, store.say_goodbye(&node)).await {
+            Ok(Ok(())) => {
+                return warn!("this machine has left its fleet in etcd, and its load balancers");
+            }
+            Ok(Err(error)) => chain(&error),
+            Err(late) => late.to_string(),
+        };
+        warn!("etcd still lists this machine as in service, until fleet.forget_after: {why}");
+    });
 }
 
 pub(super) fn lock_path(paths: &Paths) -> PathBuf {

@@ -39,7 +39,7 @@ use crate::{
         channel::followed,
         container_images::pull,
         cycle::{
-            event::Event,
+            event::{Ask, Event},
             invariants,
             policy::Policy,
             progress::Progress,
@@ -188,7 +188,7 @@ impl Agent {
                 input = self.inputs.recv() => match input {
                     Some(Input::Event(event)) => self.take(event).map(drop)?,
                     Some(Input::Ask(wish, reply)) => {
-                        let ignored = self.take(wish)?;
+                        let ignored = self.ask(wish)?;
                         let _ = reply.send(ignored.map_or(Ok(()), Err));
                     }
                     Some(Input::Stale(report)) => {
@@ -255,6 +255,19 @@ impl Agent {
         }
         self.settle(step, now)?;
         Ok(ignored)
+    }
+
+    /// A step for what a person asks. While another lock is pending the policy is that of strategy "off", which
+    /// would be the wrong reason to give.
+    fn ask(&mut self, event: Event) -> Result<Option<String>, AgentError> {
+        let begins =
+            matches!(event, Event::Ask(Ask::Reboot { .. } | Ask::Rehearse { .. } | Ask::Apply));
+        if begins && self.pending.is_some() {
+            return Ok(Some(
+                "another lock is configured and not in force yet: ask again when it is".to_owned(),
+            ));
+        }
+        self.take(event)
     }
 
     /// Makes a step's state durable, then visible, and only then begins its effects.
@@ -447,6 +460,7 @@ impl Agent {
                     written => written?,
                 }
                 self.config_problem = None;
+                beginning::leave_fleet(&self.paths, &self.settings, &settings);
                 self.store = Arc::new(configured::store(&settings, &self.paths.state_dir));
                 self.state.store = crate::core::cycle::state::StoreSeen::default();
                 self.last_look = None;

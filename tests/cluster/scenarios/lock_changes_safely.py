@@ -28,6 +28,8 @@ def scenario(lab: Lab) -> None:
     until("the node holds the slot", lambda: holders(lab, "second") == [node.id], 30, 0.05)
     lab.configure(node, group="third", verb="reload")
     until("status says what waits", lambda: said(node), 10, 0.05)
+    refused = node.enter("rebootctl", "send-need-reboot", check=False).stderr
+    assert "another lock is configured" in refused, refused
     until("the new group is in force", lambda: node.status()["groups"] == ["third"], 90, 0.3)
     assert holders(lab, "second") == [] and tickets(lab, "second") == []
     assert holders(lab, "default") == [SOMEBODY]
@@ -40,6 +42,12 @@ def scenario(lab: Lab) -> None:
     until("the new way is in force", lambda: reloads(node) == before + 1, 10, 0.05)
     assert not said(node), "a holder took the other way at once"
     lab.wait_updated([node], "4.0", PACKAGES, group="third")
+
+    for verb in ("reload", "restart"):
+        lab.configure(node, verb=verb)
+        until("etcd has it in service", lambda: lab.etcd.keys("/service/"), 30)
+        lab.configure(node, "reboot", verb=verb)
+        until("it has taken its record along", lambda: not lab.etcd.keys("/service/"), 30)
 
 
 def reloads(node: Node) -> int:
