@@ -35,6 +35,9 @@ pub enum Command {
         /// Wait at most so long until it has, or has failed to ("10m").
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
         wait: Duration,
+        /// Do not wait for a reboot that was asked for and has not begun.
+        #[arg(long)]
+        this_boot: bool,
     },
     /// Look for updates now, and stage what is found.
     #[command(visible_alias = "stage")]

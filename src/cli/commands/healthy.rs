@@ -25,16 +25,20 @@ enum Proof {
 }
 
 /// Waits at most for `limit` until it has, or has failed to. An agent that does not answer may yet.
-pub async fn healthy(limit: Duration) -> Result<u8, CliError> {
+/// Whoever waits also waits for a reboot that was asked for, unless only `this_boot` is meant.
+pub async fn healthy(limit: Duration, this_boot: bool) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
+    let with_request = !this_boot && !limit.is_zero();
     loop {
         let last = Instant::now() >= deadline;
         match reach::status().await {
             Ok(status) => match proof(&status.phase) {
-                Proof::Given => return print("healthy\n"),
+                Proof::Given if !(with_request && status.reboot_requested) => {
+                    return print("healthy\n");
+                }
                 Proof::Failed => return Err(not(&status)),
-                Proof::Awaited if last => return Err(not(&status)),
-                Proof::Awaited => {}
+                Proof::Given | Proof::Awaited if last => return Err(not(&status)),
+                Proof::Given | Proof::Awaited => {}
             },
             Err(error) if last => return Err(error),
             Err(_) => {}

@@ -73,6 +73,11 @@ def all_groups_of_a_machine(lab: Lab, node: Node) -> None:
     assert halted(lab) == {"db": "a sale", "rack-a": "a sale"}, halted(lab)
     said = node.rebootctl("status").stdout
     assert "`rebootctl resume --group rack-a`" in said, said
+    node.rebootctl("reboot", "--now")
+    assert node.rebootctl("healthy", "--wait", "1s", check=False).returncode == 1, "healthy before its reboot"
+    node.rebootctl("healthy", "--wait", "1s", "--this-boot")
+    node.rebootctl("cancel")
+    until("it has left the queue", lambda: node.phase() == "steady", 30)
     node.rebootctl("resume")
     assert halted(lab) == {}, halted(lab)
 
