@@ -492,3 +492,20 @@ async fn a_check_that_cannot_be_run_is_told_before_an_update_meets_it() {
     assert!(text.contains("check 10-disk.sh cannot be run") && text.contains("not executable"));
     assert!(text.contains("probe queue cannot be run"), "{text}");
 }
+
+#[tokio::test]
+async fn unlocking_a_machine_that_installs_comes_with_a_warning() {
+    let cluster = Cluster::start(1).await;
+    for (phase, warns) in [("applying", true), ("failed", false)] {
+        let _agent = lives(&cluster, "a", &record("web-1", phase)).await;
+        locked(&cluster, &holder("a", "web-1", "n")).await;
+        let unlock = lockkeeper::adapters::command::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
+        let done = unlock
+            .args(["unlock", "web-1", "--endpoint", &cluster.endpoints()[0]])
+            .finish()
+            .await
+            .unwrap();
+        assert!(done.status.success(), "{done:?}");
+        assert_eq!(done.stderr.contains("web-1 was last seen installing"), warns, "{done:?}");
+    }
+}

@@ -21,6 +21,13 @@ pub struct Item {
     pub record: NodeRecord,
 }
 
+/// How far publishing has come.
+#[derive(Debug, Default)]
+struct Written {
+    number: u64,
+    failure: Option<String>,
+}
+
 /// The handle of the publishing task. One task writes, and the store sees to it that an older record
 /// never lands on a newer one.
 #[derive(Clone, Debug)]
@@ -28,7 +35,7 @@ pub struct Publisher {
     /// As this machine's cloud calls it.
     instance: Option<String>,
     wanted: watch::Sender<Option<Item>>,
-    written: watch::Receiver<u64>,
+    written: watch::Receiver<Written>,
     losses: watch::Receiver<u64>,
 }
 
@@ -36,7 +43,7 @@ impl Publisher {
     /// Starts the task for one node.
     pub fn start(node: String) -> Self {
         let (wanted, wanted_rx) = watch::channel(None);
-        let (written_tx, written) = watch::channel(0);
+        let (written_tx, written) = watch::channel(Written::default());
         let (losses_tx, losses) = watch::channel(0);
         tokio::spawn(publish(node, wanted_rx, written_tx, losses_tx));
         Self { instance: node::instance(), wanted, written, losses }
@@ -67,14 +74,19 @@ impl Publisher {
         let number = self.wanted.borrow().as_ref().map_or(0, |item| item.number);
         let mut written = self.written.clone();
         // An error means that the task is gone, which only happens when the agent ends.
-        let _ = written.wait_for(|done| *done >= number).await;
+        let _ = written.wait_for(|done| done.number >= number).await;
+    }
+
+    /// Why the store did not take the last attempt, if it has answered.
+    pub fn failure(&self) -> Option<String> {
+        self.written.borrow().failure.clone()
     }
 }
 
 async fn publish(
     node: String,
     mut wanted: watch::Receiver<Option<Item>>,
-    written: watch::Sender<u64>,
+    written: watch::Sender<Written>,
     losses: watch::Sender<u64>,
 ) {
     let mut tries = 0;
@@ -88,11 +100,12 @@ async fn publish(
         let pause = match item.store.publish(&node, &item.record).await {
             Ok(()) => {
                 tries = 0;
-                let _ = written.send(item.number);
+                let _ = written.send(Written { number: item.number, failure: None });
                 None
             }
             Err(error) => {
                 tries += 1;
+                written.send_modify(|written| written.failure = Some(error.to_string()));
                 debug!("publishing this node's record failed: {error}");
                 Some(crate::core::time::backoff(tries).min(Duration::from_secs(15)))
             }

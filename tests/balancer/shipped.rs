@@ -105,7 +105,9 @@ async fn haproxy_takes_the_nodes_in_service_and_never_none() {
         server cd23 [2001:db8::2]:8080 check # web-2\n    server ef45 127.0.0.1:8080 check # web-3\n";
     assert!(made.ends_with(expected), "{made}");
     assert_eq!(bench.reloads(), ["haproxy.service"]);
-    deliver(haproxy, &keys(["down"; 3])).await.unwrap_err();
+    let error = deliver(haproxy, &keys(["down"; 3])).await.unwrap_err();
+    let said = lockkeeper::observe::logging::chain(&error);
+    assert!(said.contains(": no machine is in service"), "{said}");
     assert_eq!((bench.made("haproxy"), bench.reloads().len()), (made, 1));
 }
 

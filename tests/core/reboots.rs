@@ -113,6 +113,11 @@ fn a_part_of_the_reasons_is_no_reason_for_another_reboot_until_it_comes_anew() {
     let day = 24 * 3_600_000;
     let mut state = reboots_for(quiet(now(NIGHT, 0)), 1, &["libc6", "driver"], 1000);
     assert!(!another(&mut state, &["driver"], day));
+    state.supply.last_ok = Some(now(NIGHT, day).wall);
+    assert_eq!(
+        explain(&state, &policy("web-1"), now(NIGHT, day)).verdict.text,
+        "nothing to install"
+    );
     // That of libc6 was answered: it is a new one.
     assert!(another(&mut state, &["driver", "libc6"], 2 * day));
 }

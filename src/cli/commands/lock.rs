@@ -95,6 +95,16 @@ pub async fn unlock(word: Option<String>, reason: String, target: Target) -> Res
     for lock in &held {
         reach.change(Some(&lock.group), &unlock).await?;
     }
+    let mut holders = held.iter().flat_map(|lock| &lock.holders);
+    let busy =
+        holders.find(|h| h.node == id && ["applying", "undoing"].contains(&h.phase.as_str()));
+    if let Some(holder) = busy {
+        eprintln!(
+            "warning: {} was last seen installing packages. That goes on, and the next machine may begin \
+             beside it: `rebootctl halt` prevents that",
+            holder.name
+        );
+    }
     if held.is_empty() { print(&format!("{id} held no slot\n")) } else { Ok(0) }
 }
 

@@ -229,6 +229,10 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
         return hole;
     }
     match state.supply.last_ok {
+        // What there is to say about a reboot stands beside it.
+        Some(at) if useless_reboot(state).is_some() || reboot_unknown(state).is_some() => {
+            Verdict::new(Word::UpToDate, "nothing to install").since(at)
+        }
         Some(at) => {
             Verdict::new(Word::UpToDate, "nothing to install and no reboot pending").since(at)
         }

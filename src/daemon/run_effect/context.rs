@@ -167,7 +167,8 @@ pub(super) async fn still_held(context: &Context) -> Result<(), String> {
 }
 
 pub(super) async fn flushed(publisher: &Publisher) -> Result<(), String> {
-    tokio::time::timeout(Duration::from_secs(15), publisher.flushed())
-        .await
-        .map_err(|_| "this node's record could not be published in the lock store".to_owned())
+    tokio::time::timeout(Duration::from_secs(15), publisher.flushed()).await.map_err(|_| {
+        let why = publisher.failure().unwrap_or_else(|| "no answer".to_owned());
+        format!("this node's record could not be published in the lock store: {why}")
+    })
 }
