@@ -9,7 +9,7 @@ use super::{
 };
 use crate::config::duration;
 
-/// See and steer this machine's updates and reboots, and its fleet's reboot lock.
+/// Show and control this machine's updates and reboots, and its fleet's reboot lock.
 #[derive(Debug, Parser)]
 #[command(name = "rebootctl", version, propagate_version = true)]
 pub struct Args {
@@ -21,18 +21,18 @@ pub struct Args {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// The lock, and where this node is in its cycle.
+    /// Show who holds the lock, and what this machine is doing.
     Status(StatusArgs),
-    /// Why this machine is (not) being updated or rebooted.
+    /// Say why this machine is, or is not, being updated or rebooted.
     Explain {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Whether this machine has proved itself healthy since lockkeeper last disturbed it. Ends with 0 when
-    /// it has, or was not disturbed; with 1 and what fails when it has not.
+    /// Say whether this machine passed its health checks after the last update or reboot. If not, name what
+    /// fails and exit with 1.
     Healthy {
-        /// Wait at most so long until it has, or has failed to ("10m").
+        /// Wait up to this long for the result ("10m").
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
         wait: Duration,
         /// Do not wait for a reboot that was asked for and has not begun.
@@ -46,33 +46,33 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// What is staged, what is kept back and why, as the last check found it.
+    /// Show what the last check has staged, what it kept back, and why.
     Plan {
-        /// What is new in the staged packages since the versions installed, or in this one.
+        /// Show the changelogs of the staged packages, or of one.
         #[arg(long, value_name = "PACKAGE", num_args = 0..=1, default_missing_value = "")]
         changelog: Option<String>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// What still runs on files that were deleted or replaced, and what becomes of it. Looks for itself,
-    /// without the agent; only root sees all processes.
+    /// List services that use deleted or replaced files, and what will be done about each. Needs no agent;
+    /// only root sees all processes.
     Stale {
         /// Print JSON.
         #[arg(long, conflicts_with = "names")]
         json: bool,
-        /// Print the names of the units only, one a line; systemd is not asked what they are.
+        /// Print only the units' names, one per line, without asking systemd.
         #[arg(long)]
         names: bool,
     },
-    /// What becomes of everything that runs in a reboot: what comes back by itself, what lockkeeper starts,
-    /// what is lost, and what would keep an update from beginning. Ends with 1 where something would.
+    /// Show what a reboot would do to each service and container: it comes back by itself, lockkeeper starts
+    /// it, or it is lost. Exits with 1 if something would block an update.
     Workloads {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Which hooks run at which point of an update, and which cannot be run. Ends with 1 where one cannot.
+    /// List the hooks for each point of an update. Exits with 1 if one cannot be run.
     Hooks {
         /// Print JSON.
         #[arg(long)]
@@ -81,26 +81,26 @@ pub enum Command {
         #[arg(long, default_value = "/", hide = true)]
         config_root: PathBuf,
     },
-    /// How far staging or installing has come, until interrupted.
+    /// Show the progress of staging and installing, until interrupted.
     Watch,
-    /// Install what is staged now, without waiting for a maintenance window, and reboot only if that is
-    /// needed. The lock is taken all the same, the machine drained, and its health watched.
+    /// Install the staged update without waiting for a maintenance window, and reboot only if needed. Still
+    /// takes a slot, drains the machine and checks its health.
     Apply,
     /// Reboot this machine in its turn: take a slot, apply what is staged, reboot, verify.
     Reboot {
-        /// Do not wait for a maintenance window. The lock is taken all the same.
+        /// Do not wait for a maintenance window. Still waits for a slot.
         #[arg(long)]
         now: bool,
     },
     /// Reboot this machine in its turn and install nothing, to see what survives a reboot: `explain` says
     /// afterwards what did not come back.
     Rehearse {
-        /// Do not wait for a maintenance window. The lock is taken all the same.
+        /// Do not wait for a maintenance window. Still waits for a slot.
         #[arg(long)]
         now: bool,
     },
-    /// Take this machine as it is after an update or a reboot that failed: what is missing or failing is not
-    /// held against it any more, the slot is given back, and the group goes on if this machine had halted it.
+    /// Accept this machine's state after a failed update or reboot: ignore what is missing or failing, give
+    /// the slot back, and resume the group if this machine halted it.
     Accept {
         /// Only these: services, containers or checks, as `explain` names them (default: everything).
         #[arg(value_name = "NAME")]
@@ -115,10 +115,10 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Forget an asked-for reboot, as long as nothing was disturbed.
+    /// Cancel a requested reboot that has not begun.
     Cancel,
-    /// Let what failed here be tried again: a release, a plan, a package, or a container image. Or say that this machine's
-    /// upgrade to another release of its distribution is done. The node checks at once.
+    /// Try a failed release, plan, package or container image again, or confirm that an upgrade to a new
+    /// distribution release is complete. Then check for updates.
     Allow {
         /// The release's version, the plan's or image's first digits (as `explain` has them), the package's or
         /// image's name, or the codename of the distribution's release ("trixie").
@@ -128,7 +128,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// As if an update had asked for a reboot: try the whole cycle, in this node's turn and window.
+    /// Act as if an update needed a reboot: run the whole cycle, in this machine's turn and window.
     SendNeedReboot,
     /// Take a slot of the reboot lock by hand, for this node or another.
     Lock {
@@ -144,9 +144,8 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Take the slots away from this node or another, whoever took them: in every group where it has
-    /// one, or in one group. Installing under way on that node is not stopped by it, but it reboots
-    /// no more: see with `status` that it is down for good, or back.
+    /// Free a machine's slots, in all groups or in one. A running installation goes on, but the machine will
+    /// not reboot. Check with `status` first that it is back, or gone for good.
     Unlock {
         /// Node: its id or the beginning of it, its host name, or its machine id (default: this node).
         id: Option<String>,
@@ -165,8 +164,8 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Stop this node's groups, or one: nobody is admitted until `resume`. Fails where the fleet would not
-    /// hear of it.
+    /// Halt this machine's groups, or one: no machine gets a slot until `resume`. Fails if the halt would not
+    /// reach the fleet.
     Halt {
         /// Why; shown to everyone.
         #[arg(long)]
@@ -178,7 +177,7 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Let this node's halted groups go on, or one.
+    /// Resume this machine's halted groups, or one.
     Resume {
         /// Why, for the history.
         #[arg(long, default_value = "")]
@@ -187,7 +186,7 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Who waits for a slot, first in line first.
+    /// List the machines that wait for a slot, in order.
     Queue {
         /// Print JSON.
         #[arg(long)]
@@ -196,7 +195,7 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Who locked, unlocked, forced or halted what, and why.
+    /// Show who locked, unlocked or halted what, and why.
     History {
         /// Print JSON.
         #[arg(long)]
@@ -214,12 +213,12 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// This machine leaves its fleet: its agent is stopped, its place in the queue and its slot are given
-    /// back, and what others know of it is forgotten. It is back as soon as its agent is started. Ends with 1
-    /// when it keeps its slot, because an update is half done here.
+    /// Remove this machine from its fleet: stop the agent, give back its slot and its place in the queue, and
+    /// delete its record. Starting the agent joins again. Exits with 1, and keeps the slot, if an update is
+    /// half done.
     Leave,
-    /// What is wrong with the lock, its etcd and this machine's part in it, and what mends it. Ends
-    /// with 6 when something must be done.
+    /// Find problems with this machine, the lock and etcd, and say how to fix them. Exits with 6 if something
+    /// needs attention.
     Doctor {
         /// Print JSON.
         #[arg(long)]
@@ -234,23 +233,21 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Carry another program's reboot lock over into the one this machine is configured for: max and
-    /// holders of each group. Where a group is not understood or does not fit, nothing of it is
-    /// changed. May be run again.
+    /// Import another program's settings, or the limit and holders of its lock groups. A group that cannot be
+    /// imported whole is left unchanged. Safe to run again.
     Migrate {
         /// Which program.
         #[command(subcommand)]
         from: Migration,
     },
-    /// Keep the configuration of a load balancer up to date with the nodes' keys in etcd, as confd does
-    /// and by confd's files: nodes that leave service are left out of it. Runs until it is ended.
+    /// Keep a load balancer's configuration in step with the machines in service, using confd's templates.
+    /// Runs until stopped.
     Balancer(BalancerArgs),
-    /// Systems in slots beside this machine's own: images that are tried once, and left again unless
-    /// they are confirmed. Only root may do this.
+    /// Manage image slots: whole systems that are booted once, and rolled back unless confirmed. Needs root.
     Slots(SlotsArgs),
-    /// Make release channels, publish them, and look at those of others.
+    /// Create, publish and inspect release channels.
     Channel(ChannelArgs),
-    /// Try a maintenance schedule: open now? until when? when next?
+    /// Show whether a maintenance window is open, and when the next ones are.
     Windows(WindowsArgs),
     /// Check or show the configuration.
     Config(ConfigArgs),
@@ -273,8 +270,8 @@ pub struct StatusArgs {
     /// Print in another program's format.
     #[arg(long, value_enum)]
     pub format: Option<Format>,
-    /// Only what whoever logs in should know, in at most two lines: an update under way or failed, a halt, a
-    /// pending reboot and why it was not made yet. Mostly nothing.
+    /// Print the login message: at most two lines about a running or failed update, a halt or a pending
+    /// reboot. Usually empty.
     #[arg(long, conflicts_with_all = ["json", "format", "endpoint", "group"])]
     pub brief: bool,
     /// The lock to look at.
@@ -346,7 +343,7 @@ pub struct UnattendedArgs {
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Then put unattended-upgrades out of work, by a file in apt.conf.d that can be removed again.
+    /// Also disable unattended-upgrades, with a file in apt.conf.d that you can remove again.
     #[arg(long)]
     pub switch_over: bool,
     /// Print JSON.
@@ -389,11 +386,11 @@ pub struct BalancerArgs {
     /// Folder with conf.d/*.toml and templates/.
     #[arg(long, value_name = "DIR", default_value = "/etc/confd")]
     pub confdir: PathBuf,
-    /// Bring the files up to date once; ends with 1 if one of them could not be.
+    /// Update the files once; exit with 1 if one cannot be updated.
     #[arg(long)]
     pub onetime: bool,
-    /// Take values that are no plain words. Whoever may write such keys may then write anything into
-    /// the files.
+    /// Accept values other than plain words. Anyone who can write those keys can then put anything into the
+    /// files.
     #[arg(long)]
     pub any_values: bool,
     /// Key prefix, instead of what each resource says.

@@ -26,7 +26,7 @@ pub struct SlotsArgs {
 /// The verbs.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make this machine ready for slots. Without --yes: say what would be changed, and whether it can be.
+    /// Prepare this machine for image slots. Without --yes, only show what would change and whether it can.
     Adopt {
         /// Do it.
         #[arg(long)]
@@ -41,31 +41,30 @@ pub enum Verb {
         /// Its SHA-256 in hex, from where the image is published.
         #[arg(long, value_name = "HEX")]
         sha256: String,
-        /// Also an image that was tried, and was bad.
+        /// Accept an image that has failed before.
         #[arg(long)]
         again: bool,
     },
-    /// Have the next boot start a slot. Once: whatever comes of it, the boot after it starts what is
-    /// the default now, unless the slot is confirmed.
+    /// Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default.
     Try {
         /// `a` or `b` (default: the one that was staged).
         #[arg(value_parser = name)]
         slot: Option<Name>,
-        /// Also a slot that was tried, and was bad.
+        /// Accept an image slot that has failed before.
         #[arg(long)]
         again: bool,
     },
-    /// Leave a slot to the update cycle: it is tried as updates are installed, in a window and under the
-    /// lock, and is kept if the machine is healthy on it.
+    /// Hand an image slot to the update cycle, which tries it in a window, under the lock, and keeps it if
+    /// the machine is healthy.
     Offer {
         /// `a` or `b` (default: the one that was staged).
         #[arg(value_parser = name)]
         slot: Option<Name>,
-        /// Take that back.
+        /// Withdraw the offer.
         #[arg(long, conflicts_with = "slot")]
         withdraw: bool,
     },
-    /// The slot that runs is good: it becomes the default.
+    /// Make the running image slot the default.
     Confirm,
     /// Make this machine's own system the default again.
     Leave,

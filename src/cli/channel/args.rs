@@ -12,7 +12,7 @@ use crate::{
     core::channel::{archive::Archive, pins::Pin, release::Urgency},
 };
 
-/// Make release channels, publish them, and look at those of others.
+/// Create, publish and inspect release channels.
 #[derive(Debug, Args)]
 pub struct ChannelArgs {
     /// The channel's folder, with its keys and what is published.
@@ -26,15 +26,15 @@ pub struct ChannelArgs {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum ChannelCommand {
-    /// Begin: new keys, and empty channels.
+    /// Create new keys and empty channels.
     Init {
-        /// The channels, those that are first to get a release first.
+        /// The channels, in the order in which they get a release.
         #[arg(default_values_t = ["alpha", "beta", "stable"].map(str::to_owned))]
         channels: Vec<String>,
         /// How many keys the root has.
         #[arg(long, default_value_t = 1)]
         root_keys: usize,
-        /// How many of them must sign another root.
+        /// How many of them must sign a new root.
         #[arg(long, default_value_t = 1)]
         threshold: u64,
     },
@@ -57,13 +57,13 @@ pub enum ChannelCommand {
         #[command(flatten)]
         pace: PaceArgs,
     },
-    /// Stop a rollout, let it go on, or set its share.
+    /// Pause or resume a rollout, or set its share.
     Rollout {
         /// What to do with it.
         #[command(subcommand)]
         change: RolloutChange,
     },
-    /// Withdraw a release: nobody begins to install it any more, and what is staged of it is thrown away.
+    /// Withdraw a release: machines discard it if it is staged, and no longer install it.
     Recall {
         /// Which release.
         #[arg(value_name = "VERSION")]
@@ -71,8 +71,7 @@ pub enum ChannelCommand {
         /// Why; shown on every node.
         #[arg(long)]
         reason: String,
-        /// The older release that nodes go back to which run it (default: they stay, until there is
-        /// a newer one).
+        /// The older release to roll machines back to (default: they stay until there is a newer one).
         #[arg(long, value_name = "VERSION")]
         back_to: Option<Version>,
         /// Only in this channel (default: in all that have it).
@@ -88,15 +87,15 @@ pub enum ChannelCommand {
         #[arg(long)]
         channel: Option<String>,
     },
-    /// What the channels have.
+    /// List each channel's releases.
     Show {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Sign anew that what is published is the newest, before that expires. Needs the online key only.
+    /// Renew the channel's signatures before they expire. Needs only the online key.
     Refresh,
-    /// Sign another root before this one expires, or with new keys. Nodes that know the old one follow.
+    /// Sign a new root, before this one expires or to change keys. Machines that trust the old one follow.
     RenewRoot {
         /// Make new keys (repeatable).
         #[arg(long, value_enum, value_name = "WHOSE")]
@@ -113,13 +112,13 @@ pub enum ChannelCommand {
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
     },
-    /// Copy what is to be published to where it is published from.
+    /// Upload the channel to the place that serves it.
     Publish {
         /// A folder; HOST:FOLDER or rsync://… for rsync; `s3://BUCKET/FOLDER`, with what the environment has
         /// for the tools of AWS (`AWS_ACCESS_KEY_ID` and its like, `AWS_ENDPOINT_URL` for other servers).
         target: String,
     },
-    /// Copy a channel, checked, for others to fetch from. May be run again and again.
+    /// Verify and copy a channel for others to fetch. Run it again to update the copy.
     Mirror {
         /// Where its folder is: http://, https://, or a path.
         source: String,
@@ -154,7 +153,7 @@ pub struct AddArgs {
     /// The image's version, for people (default: the release's).
     #[arg(long, value_name = "VERSION", requires = "image")]
     pub image_version: Option<String>,
-    /// What a name of a container image is to stand for (repeatable); then no other image is taken.
+    /// Pin a container image to a digest (repeatable); no other image is then pulled.
     #[arg(long = "container", value_name = "NAME:TAG@sha256:DIGEST")]
     pub images: Vec<Pin>,
     /// How it spreads.
@@ -166,10 +165,10 @@ pub struct AddArgs {
     /// How urgent it is.
     #[arg(long, value_enum, default_value_t = UrgencyArg::Medium)]
     pub urgency: UrgencyArg,
-    /// Every node must have run it before it gets a later one; says why.
+    /// Make every machine install it before any later release, for this reason.
     #[arg(long, value_name = "WHY")]
     pub barrier: Option<String>,
-    /// No update leads away from it; says why.
+    /// Allow no update from this release, for this reason.
     #[arg(long, value_name = "WHY")]
     pub dead_end: Option<String>,
     /// What a node must run to be updated to it (">=2026.1").
@@ -178,7 +177,7 @@ pub struct AddArgs {
     /// The oldest lockkeeper that may install it.
     #[arg(long, value_name = "VERSION")]
     pub min_agent: Option<Version>,
-    /// Nobody begins to install it from then on.
+    /// Begin no installation of it after this time.
     #[arg(long, value_name = "RFC3339")]
     pub expires: Option<Timestamp>,
 }
@@ -201,7 +200,7 @@ pub struct SetSource {
 /// How a release spreads.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PaceArgs {
-    /// How long until everybody may have it ("24h"); at once, if it is not said.
+    /// How long the rollout takes to reach all machines ("24h"; default: at once).
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
     pub over: Duration,
     /// When that begins (default: now).
@@ -212,9 +211,9 @@ pub struct PaceArgs {
 /// What is done with a rollout.
 #[derive(Debug, Subcommand)]
 pub enum RolloutChange {
-    /// It stays where it is.
+    /// Pause the rollout at its current share.
     Pause(Which),
-    /// It goes on from where it is.
+    /// Continue the rollout from its current share.
     Resume {
         /// Which one.
         #[command(flatten)]
@@ -223,7 +222,7 @@ pub enum RolloutChange {
         #[command(flatten)]
         pace: PaceArgs,
     },
-    /// It is offered to this share, and to no more by itself.
+    /// Offer the release to a fixed share of the machines.
     Set {
         /// Which one.
         #[command(flatten)]
@@ -251,9 +250,9 @@ pub enum UrgencyArg {
     Low,
     /// As usual.
     Medium,
-    /// It mends something that is attacked, or will be.
+    /// Fixes a flaw that is likely to be exploited.
     High,
-    /// It mends something that is being attacked.
+    /// Fixes a flaw that is being exploited.
     Critical,
 }
 
@@ -275,7 +274,7 @@ pub enum WhoseArg {
     Root,
     /// The key that signs releases.
     Release,
-    /// The key that signs what is the newest.
+    /// The online key, which signs timestamps and snapshots.
     Online,
 }
 
