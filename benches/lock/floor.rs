@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, Result, bail};
 use etcd_client::{
-    Client, Compare, CompareOp, EventType, GetOptions, SortOrder, SortTarget, Txn, TxnOp,
+    Client, Compare, CompareOp, EventType, GetOptions, PutOptions, SortOrder, SortTarget, Txn,
+    TxnOp, TxnOpResponse,
 };
 
 use crate::Lock;
@@ -85,6 +86,37 @@ impl Queue {
                 return Ok(());
             }
         }
+    }
+}
+
+/// The bare writes of a lock that survives crashes and reboots: a lease, a place that ends with it, and an
+/// admission that does not. It shows how much of lockkeeper's time is etcd's.
+pub struct Durable(pub Queue);
+
+impl Lock for Durable {
+    async fn acquire(&mut self) -> Result<()> {
+        let Queue { client, prefix, own } = &mut self.0;
+        let lease = PutOptions::new().with_lease(client.lease_grant(300, None).await?.id());
+        let youngest = GetOptions::new()
+            .with_prefix()
+            .with_sort(SortTarget::Create, SortOrder::Descend)
+            .with_limit(2);
+        let join = [
+            TxnOp::put(own.as_str(), "", Some(lease)),
+            TxnOp::get(prefix.as_str(), Some(youngest)),
+        ];
+        let joined = client.txn(Txn::new().and_then(join)).await?;
+        if let Some(TxnOpResponse::Get(queue)) = joined.op_responses().last()
+            && let Some(before) = queue.kvs().get(1)
+        {
+            self.0.gone(before.key().to_vec()).await?;
+        }
+        self.0.client.put(self.0.own.as_str(), "held", None).await?;
+        Ok(())
+    }
+
+    async fn release(&mut self) -> Result<()> {
+        self.0.release().await
     }
 }
 

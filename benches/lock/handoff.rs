@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::Lock;
 use crate::etcd::Cluster;
-use crate::floor::Queue;
+use crate::floor::{Durable, Queue};
 use crate::meter::{Cost, Meter};
 use crate::ours::Node;
 
@@ -27,6 +27,7 @@ pub struct Row {
     pub waiters: usize,
     pub hold: Duration,
     pub floor: Vec<Cost>,
+    pub durable: Vec<Cost>,
     pub ours: Vec<Cost>,
 }
 
@@ -34,17 +35,20 @@ pub struct Row {
 pub async fn measure(cluster: &Cluster, plan: &Plan) -> Result<Row> {
     let url = &cluster.endpoints()[0];
     let (waiters, hold) = (plan.waiters, plan.hold);
-    let mut row = Row { waiters, hold, floor: Vec::new(), ours: Vec::new() };
+    let mut row = Row { waiters, hold, floor: Vec::new(), durable: Vec::new(), ours: Vec::new() };
     for round in 0..plan.rounds {
         let place = format!("{waiters}-{}-{round}", hold.as_millis());
         let mut queue = Vec::new();
+        let mut durable = Vec::new();
         let mut nodes = Vec::new();
         for index in 0..waiters {
             let node = format!("{index:032x}");
             queue.push(Queue::connect(url, &format!("/floor/{place}/"), &node).await?);
+            durable.push(Durable(Queue::connect(url, &format!("/durable/{place}/"), &node).await?));
             nodes.push(Node::connect(url, &place, &node).await?);
         }
         row.floor.push(run(cluster, queue, hold).await?);
+        row.durable.push(run(cluster, durable, hold).await?);
         row.ours.push(run(cluster, nodes, hold).await?);
     }
     Ok(row)

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::Lock as _;
 use crate::etcd::Cluster;
 use crate::fleetlock::{self, Client};
-use crate::floor::Swap;
+use crate::floor::{Durable, Queue, Swap};
 use crate::ours::Node;
 
 /// Rounds of all calls, each once a round.
@@ -35,6 +35,7 @@ pub struct Measured {
 pub async fn measure(cluster: &Cluster) -> Result<Measured> {
     let url = &cluster.endpoints()[0];
     let mut swap = Swap::connect(url, "/floor/swap").await?;
+    let mut durable = Durable(Queue::connect(url, "/floor/durable/", "web-1").await?);
     let mut node = Node::connect(url, "latency", "web-1").await?;
     let hub = fleetlock::hub(url).await?;
     let mut client = Client::new(&hub, "latency", "web-1")?;
@@ -44,6 +45,7 @@ pub async fn measure(cluster: &Cluster) -> Result<Measured> {
     let mut calls = [
         "bare compare-and-swap",
         "bare read",
+        "bare lease, place and admission",
         "acquire",
         "release",
         "FleetLock: lock",
@@ -55,12 +57,14 @@ pub async fn measure(cluster: &Cluster) -> Result<Measured> {
         let took = [
             timed(swap.swap()).await?,
             timed(swap.read()).await?,
+            timed(durable.acquire()).await?,
             timed(node.acquire()).await?,
             timed(node.release()).await?,
             timed(client.acquire()).await?,
             timed(client.release()).await?,
             timed(poller.refused()).await?,
         ];
+        durable.release().await?;
         if round >= WARM_UP {
             calls.iter_mut().zip(took).for_each(|(call, took)| call.took.push(took));
         }

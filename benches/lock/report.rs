@@ -48,7 +48,7 @@ pub fn fleet(commands: &[Command]) -> String {
 /// Hand-offs, lock beside floor. What is over N × hold is the price of the hand-offs.
 pub fn handoff(rows: &[Row]) -> String {
     let mut table = table(
-        "| waiters | hold | total: floor | total: lockkeeper | a hand-off: floor | a hand-off: lockkeeper | ratio of totals | rounds (range of ratios) |",
+        "| waiters | hold | total: floor | total: lockkeeper | a hand-off: floor | a hand-off: lockkeeper | ratio of totals | rounds (range of ratios) | beside the durable floor |",
     );
     for row in rows {
         let (floor, ours) = (seconds(&row.floor), seconds(&row.ours));
@@ -56,7 +56,7 @@ pub fn handoff(rows: &[Row]) -> String {
         line(
             &mut table,
             &format!(
-                "| {} | {} ms | {floor:.3} s | {ours:.3} s | {:.2} ms | {:.2} ms | {:.2}× | {} ({:.2}–{:.2}) |",
+                "| {} | {} ms | {floor:.3} s | {ours:.3} s | {:.2} ms | {:.2} ms | {:.2}× | {} ({:.2}–{:.2}) | {:.2}× |",
                 row.waiters,
                 row.hold.as_millis(),
                 each(row, floor),
@@ -65,6 +65,7 @@ pub fn handoff(rows: &[Row]) -> String {
                 row.ours.len(),
                 ratios.first().copied().unwrap_or_default(),
                 ratios.last().copied().unwrap_or_default(),
+                ours / seconds(&row.durable),
             ),
         );
     }
@@ -77,7 +78,9 @@ pub fn requests(rows: &[Row]) -> String {
         "| waiters | hold | | requests a node | of these | keep-alives a node | CPU a node: etcd | CPU a node: clients |",
     );
     for row in rows {
-        for (name, costs) in [("floor", &row.floor), ("lockkeeper", &row.ours)] {
+        for (name, costs) in
+            [("floor", &row.floor), ("durable floor", &row.durable), ("lockkeeper", &row.ours)]
+        {
             let nodes = count(row.waiters);
             let cost = middle(costs);
             line(
