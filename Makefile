@@ -98,8 +98,9 @@ bench-image: deps
 cluster: deps $(DEB)
 	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 4
 
-## soak: hundreds of updates among harmless noise, and beside Pacemaker; not a part of `make test`
+## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper; not a part of `make test`
 soak: deps $(DEB)
+	scripts/released-package cf58113
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## boot: an update is undone by a snapshot on a whole machine in QEMU; not a part of `make test`

@@ -17,6 +17,7 @@ use std::{
 
 use lockkeeper::{
     adapters::{
+        image_slots::Place,
         layout::Layout,
         lock::{NodeRecord, SlotStore, local::LocalStore, parse_slots},
         packages::plans::{self, Way},
@@ -25,6 +26,7 @@ use lockkeeper::{
     core::{
         container_images::recreate,
         cycle::{resume::resume, state::State},
+        images::{self, Name},
         lock::{history::Entry, semaphore::Ticket},
         packages::plan::PlanId,
         workloads::record::Record,
@@ -236,5 +238,20 @@ fn a_publisher_goes_on_in_the_folder_that_he_has() {
         fs::create_dir(folder.path().join("www")).unwrap();
         done(&["publish", "www"]);
         done(&["verify", "www", "--root", "public/metadata/1.root.json"]);
+    }
+}
+
+#[test]
+fn image_slots_are_as_they_were_left() {
+    for release in releases() {
+        let root = release.join("image-slots");
+        let place = Place::below(&root);
+        let [a, b] = [Name::A, Name::B].map(|name| place.found(name).unwrap());
+        assert!(a.good && a.tried.is_none() && !b.good && b.tried.is_some(), "{a:?} {b:?}");
+        assert_eq!(all_whole::<images::Record>(&root, "slot.json").len(), 2);
+        assert!(place.adopted().unwrap().unwrap().complete);
+        assert_eq!(place.default_before().unwrap(), Some(Name::A));
+        assert_eq!(place.offered().unwrap(), Some(b.record.unwrap().image));
+        assert!(place.is_denied(&"3".repeat(64)).unwrap());
     }
 }
