@@ -30,7 +30,10 @@ const SUBJECTS: &[&str] =
 /// What each of the two has beside them.
 const BESIDE_SUBJECTS: &[(&str, &[&str])] = &[
     ("core", &["digest", "doctor", "fleet", "glob", "migrate", "template", "time", "window"]),
-    ("executor", &["answer", "calls", "context", "error", "own_unit", "rules", "serve", "service"]),
+    (
+        "executor",
+        &["answer", "calls", "context", "error", "object", "own_unit", "rules", "serve", "service"],
+    ),
 ];
 
 /// What decisions may not touch.

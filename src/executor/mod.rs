@@ -9,6 +9,7 @@ pub mod cycle;
 mod error;
 pub mod images;
 pub mod lock;
+mod object;
 pub mod packages;
 pub mod reboot;
 mod rules;

@@ -9,8 +9,8 @@ use zbus::Connection;
 use super::{
     calls::{Calls, outdated},
     context::Context,
+    object::Executor,
     reboot::kexec,
-    service::Executor,
 };
 use crate::{
     adapters::{node, state_file},

@@ -1,13 +1,12 @@
-//! The verbs of the D-Bus service `org.lockkeeper1.Executor`: who may call, and one of a kind at a time.
+//! The verbs of the D-Bus service `org.lockkeeper1.Executor`.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use tokio::{sync::Mutex, time::timeout};
+use tokio::time::timeout;
 use zbus::{Connection, message::Header};
 
 use super::{
     answer::{done, json, maybe, maybe_plan_id, packages, plan_id, valid_boot_id},
-    calls::{Call, Calls},
     channel,
     container_images::{pull, recreate},
     context::Context,
@@ -17,14 +16,13 @@ use super::{
         image_plan::{self, ImagePlan},
     },
     lock::gone,
+    object::Executor,
     own_unit,
     packages::{
-        apply, at_boot, check, denied, describe, old_kernels, repair, run::Run, stage, undo,
-        unfinished,
+        apply, at_boot, check, denied, describe, old_kernels, repair, stage, undo, unfinished,
     },
     reboot::{evidence, request, soft, stale},
-    rules::Rules,
-    workloads::{outlook, record, record_file, restore, tie, verify},
+    workloads::{outlook, record, record_file, restore, verify},
 };
 use crate::{
     adapters::{
@@ -33,10 +31,7 @@ use crate::{
         packages::{plans::Way, progress, snapshot},
     },
     core::{
-        channel::paced::Paced,
-        cycle::hook::Point,
-        packages::{canary::Ripe, plan::PlanId},
-        reboot::stale::Report,
+        channel::paced::Paced, cycle::hook::Point, packages::canary::Ripe, reboot::stale::Report,
         workloads::health::HealthReport,
     },
     dbus::{
@@ -49,68 +44,6 @@ use crate::{
 const LONGEST_GRACE: Duration = Duration::from_secs(3600);
 /// How long a change of what is denied waits for packages that are being fetched.
 const BUSY: Duration = Duration::from_secs(20);
-
-/// The object behind the interface.
-pub(super) struct Executor {
-    context: Context,
-    /// User ids that may call.
-    allowed: Vec<u32>,
-    /// Held by a verb about packages.
-    packages: Mutex<()>,
-    /// Held by a verb about what runs: a long download must not keep a cycle waiting.
-    workloads: Mutex<()>,
-    /// Held while hooks run: no two of them do at a time.
-    hooks: Mutex<hooks::Tried>,
-    ties: Mutex<tie::Known>,
-    calls: Calls,
-}
-
-impl Executor {
-    pub(super) fn new(context: Context, allowed: Vec<u32>, calls: Calls) -> Self {
-        Self {
-            context,
-            allowed,
-            packages: Mutex::new(()),
-            workloads: Mutex::new(()),
-            hooks: Mutex::new(None),
-            ties: Mutex::default(),
-            calls,
-        }
-    }
-
-    /// Read for each call: the agent may have been told of other rules since this process began.
-    fn rules(&self) -> Result<Rules, Error> {
-        let unreadable = || {
-            let text = "the configuration cannot be read (rebootctl config check says why)";
-            Error::Failed(text.to_owned())
-        };
-        Rules::read(&self.context.config).ok_or_else(unreadable)
-    }
-
-    /// Counts the call, if its sender may call at all.
-    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Call, Error> {
-        self.calls.admit(&self.allowed, bus, header).await
-    }
-
-    /// A cycle is over, and the node is good.
-    fn tidy(&self, plan: Option<&PlanId>) -> Result<(), Error> {
-        if let Some(plan) = plan {
-            done(channel::confirmed(&self.context.channel, &self.context.layout, plan))?;
-        }
-        done(recreate::settle(&self.context))?;
-        done(record_file::forget(&self.context))
-    }
-
-    fn run<'a>(
-        &'a self,
-        bus: &'a Connection,
-        program: &'a Path,
-        id: &'a PlanId,
-        way: Way,
-    ) -> Run<'a> {
-        Run { layout: &self.context.layout, bus, program, id, way }
-    }
-}
 
 #[zbus::interface(name = "org.lockkeeper1.Executor")]
 impl Executor {

@@ -1,0 +1,81 @@
+//! The object behind the D-Bus service: who may call it, and the locks that its methods take.
+
+use std::path::Path;
+
+use tokio::sync::Mutex;
+use zbus::{Connection, message::Header};
+
+use super::{
+    answer::done,
+    calls::{Call, Calls},
+    channel,
+    container_images::recreate,
+    context::Context,
+    cycle::hooks,
+    packages::run::Run,
+    rules::Rules,
+    workloads::{record_file, tie},
+};
+use crate::{adapters::packages::plans::Way, core::packages::plan::PlanId, dbus::error::Error};
+
+/// The object behind the interface.
+pub(super) struct Executor {
+    pub(super) context: Context,
+    /// User ids that may call.
+    allowed: Vec<u32>,
+    /// Held by a verb about packages.
+    pub(super) packages: Mutex<()>,
+    /// Held by a verb about what runs: a long download must not keep a cycle waiting.
+    pub(super) workloads: Mutex<()>,
+    /// Held while hooks run: no two of them do at a time.
+    pub(super) hooks: Mutex<hooks::Tried>,
+    pub(super) ties: Mutex<tie::Known>,
+    pub(super) calls: Calls,
+}
+
+impl Executor {
+    pub(super) fn new(context: Context, allowed: Vec<u32>, calls: Calls) -> Self {
+        Self {
+            context,
+            allowed,
+            packages: Mutex::new(()),
+            workloads: Mutex::new(()),
+            hooks: Mutex::new(None),
+            ties: Mutex::default(),
+            calls,
+        }
+    }
+
+    /// Read for each call: the agent may have been told of other rules since this process began.
+    pub(super) fn rules(&self) -> Result<Rules, Error> {
+        let unreadable = || {
+            let text = "the configuration cannot be read (rebootctl config check says why)";
+            Error::Failed(text.to_owned())
+        };
+        Rules::read(&self.context.config).ok_or_else(unreadable)
+    }
+
+    /// Counts the call, if its sender may call at all.
+    pub(super) async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Call, Error> {
+        self.calls.admit(&self.allowed, bus, header).await
+    }
+
+    /// A cycle is over, and the node is good.
+    pub(super) fn tidy(&self, plan: Option<&PlanId>) -> Result<(), Error> {
+        if let Some(plan) = plan {
+            done(channel::confirmed(&self.context.channel, &self.context.layout, plan))?;
+        }
+        done(recreate::settle(&self.context))?;
+        done(record_file::forget(&self.context))
+    }
+
+    pub(super) fn run<'a>(
+        &'a self,
+        bus: &'a Connection,
+        program: &'a Path,
+        id: &'a PlanId,
+        way: Way,
+    ) -> Run<'a> {
+        Run { layout: &self.context.layout, bus, program, id, way }
+    }
+}
