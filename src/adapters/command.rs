@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io,
     net::{Ipv4Addr, UdpSocket},
+    os::fd::AsRawFd as _,
     path::Path,
     process::{self, ExitStatus, Stdio},
     sync::atomic::{AtomicU32, Ordering},
@@ -57,6 +58,7 @@ pub struct Command {
     program: String,
     inner: tokio::process::Command,
     online: bool,
+    log_option: Option<&'static str>,
     limit: Duration,
 }
 
@@ -80,7 +82,7 @@ impl Command {
             .env("HOME", "/root")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        Self { program: program.to_owned(), inner, online: false, limit: LIMIT }
+        Self { program: program.to_owned(), inner, online: false, log_option: None, limit: LIMIT }
     }
 
     /// Adds one argument.
@@ -122,6 +124,12 @@ impl Command {
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         Self { limit, ..self }
+    }
+
+    /// [`Self::run_apart`] gives it one more descriptor of the log, and appends its number to `option`.
+    #[must_use]
+    pub fn with_log_descriptor(self, option: &'static str) -> Self {
+        Self { log_option: Some(option), ..self }
     }
 
     /// In a transient unit of its own: what fences this process in does not hold for it.
@@ -202,7 +210,19 @@ impl Command {
         let (out, err) = handles().map_err(start)?;
         self.inner.stdout(out).stderr(err).process_group(0).kill_on_drop(false);
         let (begun, line) = (Instant::now(), self.line());
-        self.inner.status().await.inspect(|status| log_end(&line, *status, begun)).map_err(start)
+        let child = if let Some(option) = self.log_option {
+            // Unlike a clone, a duplicate stays open in the child.
+            let inherited = rustix::io::dup(log).map_err(|error| start(error.into()))?;
+            self.inner.arg(format!("{option}{}", inherited.as_raw_fd())).spawn()
+        } else {
+            self.inner.spawn()
+        };
+        child
+            .map_err(start)?
+            .wait()
+            .await
+            .inspect(|status| log_end(&line, *status, begun))
+            .map_err(start)
     }
 
     fn line(&self) -> String {

@@ -102,6 +102,19 @@ async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() 
     keeper.assert_clean("after the way back");
 }
 
+#[tokio::test]
+async fn scripts_and_hooks_can_print_and_are_quoted() {
+    let archive = Archive::with(&[Package::new("loud", "1.0")]);
+    let system = System::with(&archive, &["loud"]);
+    hooks(&system, "echo before", "echo after");
+    archive.publish(&[Package::new("loud", "1.1").script("preinst", "echo migrating || exit 1")]);
+    assert_eq!(apply(&system, &staged(&system).await.id).await, ApplyReport::Applied);
+
+    archive.publish(&[Package::new("loud", "1.2").script("preinst", "echo no licence; exit 1")]);
+    let report = format!("{:?}", apply(&system, &staged(&system).await.id).await);
+    assert!(report.contains("exit status 1: no licence"), "{report}");
+}
+
 /// A /usr that is mounted read-only.
 struct Closed(PathBuf);
 

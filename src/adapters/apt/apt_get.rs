@@ -87,8 +87,6 @@ pub fn for_real(command: Command) -> Command {
         command,
         &[
             ("Dpkg::Use-Pty", "0".to_owned()),
-            // Into the log, where `super::progress` finds it.
-            ("APT::Status-Fd", "1".to_owned()),
             ("Dpkg::Options::", "--force-confdef".to_owned()),
             ("Dpkg::Options::", "--force-confold".to_owned()),
             ("DPkg::Lock::Timeout", LOCK_SECS.to_string()),
@@ -98,6 +96,8 @@ pub fn for_real(command: Command) -> Command {
         ],
     )
     .args(["-y", "-qq"])
+    // For `super::progress`. Not standard output: apt closes this descriptor for dpkg, scripts and hooks.
+    .with_log_descriptor("--option=APT::Status-Fd=")
 }
 
 /// dpkg, in the system looked after.

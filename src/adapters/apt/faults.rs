@@ -102,7 +102,7 @@ const OWN: [&str; 12] = [
 ];
 
 /// How apt begins a line for `super::progress`.
-const PROGRESS: [&str; 3] = ["pmstatus:", "pmerror:", "pmconffile:"];
+const PROGRESS: [&str; 4] = ["dlstatus:", "pmstatus:", "pmerror:", "pmconffile:"];
 
 /// The last lines that others had written before this one.
 fn quote(log: &str, at: usize) -> String {
