@@ -55,7 +55,7 @@ def _build(target: Path, suite: str, packages: list[str], say: Callable[[str], N
     say(f"building the base system ({suite}, {len(packages)} packages named) in {target}")
     partial = target.with_suffix(".partial")
     shutil.rmtree(partial, ignore_errors=True)
-    args = ["mmdebstrap", "--variant=minbase", f"--include={','.join(packages)}", suite, str(partial)]
+    args = ["mmdebstrap", "--variant=minbase", "--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", suite, str(partial)]
     if suite == "testing":  # its index is good for a week, and a mirror may be older
         args.insert(1, '--aptopt=Acquire::Check-Valid-Until "false"')
     if mirror := os.environ.get("LOCKKEEPER_LAB_MIRROR"):
@@ -70,7 +70,7 @@ def _build(target: Path, suite: str, packages: list[str], say: Callable[[str], N
     if builder.returncode != 0:
         shutil.rmtree(partial, ignore_errors=True)
         raise SystemExit("the base system could not be built:\n" + "".join(lines[-30:]))
-    built_by = "etc/apt/apt.conf.d/99mmdebstrap"  # its options are not for the nodes
-    for name in ("etc/machine-id", "etc/hostname", "etc/resolv.conf", "etc/apt/sources.list", built_by):
+    built_by = ("etc/apt/apt.conf.d/99mmdebstrap", "etc/dpkg/dpkg.cfg.d/99mmdebstrap")  # its options are not for the nodes
+    for name in ("etc/machine-id", "etc/hostname", "etc/resolv.conf", "etc/apt/sources.list", *built_by):
         (partial / name).unlink(missing_ok=True)
     partial.rename(target)

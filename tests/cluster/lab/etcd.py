@@ -5,10 +5,10 @@ from __future__ import annotations
 import base64
 import json
 
+from .certificates import Certificates
 from .machine import Machine
 from .net import HOST, Net
 from .node import Node
-from .certificates import Certificates
 from .wait import until
 
 PORT = 2379

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TypeVar
 
-from . import etcd, host, workloads
+from . import etcd, host, prompt, workloads
 from .base import SUITE, base
+from .certificates import Certificates
 from .etcd import Etcd
 from .net import Net
 from .node import Node
 from .observer import Observer
-from .certificates import Certificates
 from .repo import Kind, Repo
 from .wait import until
 
@@ -65,6 +65,7 @@ class Lab:
         self.say = say
         self.nodes: list[Node] = []
         self.observers: list[Observer] = []
+        self._prompter: prompt.Prompter | None = None
         self._closers: list[Callable[[], None]] = []
 
     def __enter__(self) -> Lab:
@@ -151,20 +152,27 @@ class Lab:
             for node in nodes:
                 node.id = until(f"lockkeeper runs on {node.name}", lambda n=node: n.status()["node"], 30)
 
+    def prompt_checks(self) -> None:
+        """Agents configured from now on check when something is offered or their checks are counted, not every 10 s."""
+        self._prompter = prompt.Prompter()
+
     def configure(self, node: Node, strategy: str = "etcd-lock", verb: str = "restart", **changes: str) -> None:
         """Writes the node's configuration (quick times) and has the agent load it (or `reload` it)."""
+        if self._prompter:
+            self._prompter.add(node)
+            changes.setdefault("interval", prompt.INTERVAL)
         endpoints = ", ".join(f'"{url}"' for url in self.etcd.endpoints)
         values = {"interval": "10s", "group": "default", "apply": "online", "on_failure": "roll-back", "verify_timeout": "60s", "etcd_timeout": "2s", "canary": "", "endpoints": endpoints, "access": self.etcd.access, **changes}
         node.write(CONFIG, SETTINGS.format(strategy=strategy, **values))
         node.run("systemctl", verb, "lockkeeperd.service")
 
     def fleet(
-        self, packages: dict[str, Kind] | None = None, version: str = "1.0", made: Iterable[str] = ()
+        self, packages: dict[str, Kind] | None = None, version: str = "1.0", made: Iterable[str] = (), containers: bool = True
     ) -> list[Node]:
         """Three nodes with etcd and workloads on an old package set, under lockkeeper's care. `made`: packages
         of the scenario's own, in the archive already."""
         packages = self.SET if packages is None else packages
-        nodes = self.boot(["web-1", "web-2", "web-3"])
+        nodes = self.boot(["web-1", "web-2", "web-3"], with_workloads=containers)
         self.offer(version, packages)
         self.install(nodes, ["lockkeeper", *packages, *made])
         each(nodes, self.configure)
@@ -182,6 +190,8 @@ class Lab:
         for name, kind in packages.items():
             self.repo.package(name, version, kind)
         self.repo.publish()
+        if self._prompter:
+            self._prompter.all()
 
     # ---- judging ----
 
@@ -218,6 +228,8 @@ class Lab:
 
     def checks(self, node: Node) -> int:
         """How often the node has looked at the archive's index."""
+        if self._prompter:
+            self._prompter.now_and_then(node)
         return self.repo.index_requests.count(node.address)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import functools
 import gzip
 import hashlib
 import http.server
@@ -256,6 +257,11 @@ def repacked(deb: Path, version: str, directory: Path) -> Path:
 
 
 def _stanza(tree: Path, deb: Path) -> str:
+    return _stanza_as_of(tree, deb, deb.stat().st_mtime_ns)
+
+
+@functools.cache
+def _stanza_as_of(tree: Path, deb: Path, _changed: int) -> str:
     content = deb.read_bytes()
     control = command("dpkg-deb", "--field", deb).stdout.rstrip("\n")
     return (

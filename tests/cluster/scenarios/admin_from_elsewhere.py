@@ -9,9 +9,9 @@ import subprocess
 from pathlib import Path
 
 from lab import host
+from lab.certificates import Certificates
 from lab.fleet import Lab, each
 from lab.net import HOST
-from lab.certificates import Certificates
 from lab.repo import Kind
 from lab.wait import until
 
@@ -39,6 +39,7 @@ class Admin:
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     certificates = Certificates(lab.dir / "certificates")
     nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False, certificates=certificates)
     lab.offer("1.0", PACKAGES)

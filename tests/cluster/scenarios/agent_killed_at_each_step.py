@@ -57,7 +57,7 @@ def scenario(lab: Lab) -> None:
     for node in nodes:
         lab.offer("1.0", {package(node): Kind.REBOOT})
     each(nodes, lambda node: lab.install([node], ["lockkeeper", package(node)]))
-    each(nodes, lambda node: lab.configure(node, group=node.name))
+    each(nodes, lambda node: lab.configure(node, group=node.name, interval="1m"))
     hunt = Hunt()
     each(nodes, lambda node: cycles(lab, node, hunt))
     assert set(hunt.hit) >= set(PHASES), f"never killed in: {set(PHASES) - set(hunt.hit)}"

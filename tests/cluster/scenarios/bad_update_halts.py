@@ -12,7 +12,8 @@ BAD = GOOD | {"lab-app": Kind.LOOPING}
 
 
 def scenario(lab: Lab) -> None:
-    nodes = lab.fleet(GOOD)
+    lab.prompt_checks()
+    nodes = lab.fleet(GOOD, containers=False)
     each(nodes, lambda node: lab.configure(node, verify_timeout="15s", on_failure="stay"))
     with lab.observe(nodes) as observer:
         lab.offer("2.0", BAD)

@@ -34,6 +34,7 @@ systemctl enable --quiet --now lockkeeper-balancer.service
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False)
     [front] = lab.boot(["front"], members=0, with_workloads=False)
     lab.offer("1.0", PACKAGES)

@@ -30,6 +30,7 @@ TIMEOUT = 10
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     nodes = cluster(lab)
     each(nodes, lambda node: lab.configure(node, verify_timeout=f"{TIMEOUT}s"))
 

@@ -12,6 +12,7 @@ TIMEOUT = 150
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False)
     lab.offer("1.0", PACKAGES)
     lab.install(nodes, ["lockkeeper", *PACKAGES])

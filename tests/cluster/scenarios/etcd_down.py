@@ -10,7 +10,8 @@ TIMEOUT = 150
 
 
 def scenario(lab: Lab) -> None:
-    nodes = lab.fleet()
+    lab.prompt_checks()
+    nodes = lab.fleet(containers=False)
     before = {node.name: node.boot_id for node in nodes}
     with lab.observe(nodes) as observer:
         each(nodes[1:], lambda node: node.run("systemctl", "stop", "etcd.service"))

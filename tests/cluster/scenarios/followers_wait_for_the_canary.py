@@ -11,7 +11,7 @@ BAD = GOOD | {"lab-app": Kind.BAD_SERVICE}
 
 
 def scenario(lab: Lab) -> None:
-    nodes = lab.fleet(GOOD)
+    nodes = lab.fleet(GOOD, containers=False)
     canary, *followers = nodes
     lab.configure(canary, group="canary", canary="publish = true", verify_timeout="15s")
     each(followers, lambda node: lab.configure(node, canary='follow = "canary"\nsoak = "20s"'))

@@ -21,6 +21,7 @@ INSTALLED = "dpkg-query -W -f '${db:Status-Abbrev} ${Package} ${Version}\\n'; ap
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     lab.repo.custom("lab-witness", "1.0", postinst=SEE)
     nodes = lab.fleet(PACKAGES, made=["lab-witness"])
     each(nodes, lambda node: lab.configure(node, apply="offline"))

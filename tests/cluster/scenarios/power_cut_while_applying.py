@@ -12,6 +12,7 @@ TIMEOUT = 200
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     nodes = lab.fleet(PACKAGES)
     with lab.observe(nodes) as observer:
         lab.offer("2.0", PACKAGES)

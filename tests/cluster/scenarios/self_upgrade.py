@@ -14,8 +14,9 @@ AGENT = "/usr/libexec/lockkeeper/lockkeeperd"
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     assert lab.deb
-    nodes = lab.fleet(PACKAGES)
+    nodes = lab.fleet(PACKAGES, containers=False)
     old = {node.name: agent(node) for node in nodes}
     version = f"{repo.field(lab.deb, 'Version')}+lab1"
     lab.repo.add(repo.repacked(lab.deb, version, lab.dir))

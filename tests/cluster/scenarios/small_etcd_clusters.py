@@ -11,6 +11,7 @@ TIMEOUT = 150
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     for members in (1, 2):
         old, new = f"{members}.0", f"{members}.1"
         lab.offer(old, PACKAGES)
