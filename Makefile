@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
-.PHONY: build deps check test cluster soak deb lint-deb piuparts reproducible demo boot boot-lvm boot-zfs boot-cycle boot-kexec boot-slots boot-cuts test-vm fuzz bench bench-image bench-lock bench-packages bench-restore bench-stale release deny deny-advisories vagrant-box vagrant-test boot-slots-13 boot-slots-uefi boot-slots-btrfs boot-slots-pair boot-slots-systemd boot-fleet test-next clean help
+.PHONY: build deps check test test-long cluster soak deb lint-deb piuparts reproducible demo boot boot-lvm boot-zfs boot-cycle boot-kexec boot-slots boot-cuts test-vm fuzz bench bench-image bench-lock bench-packages bench-restore bench-stale release deny deny-advisories vagrant-box vagrant-test boot-slots-13 boot-slots-uefi boot-slots-btrfs boot-slots-pair boot-slots-systemd boot-fleet test-next clean help
 
 VERSION := $(shell sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 ARCH := $(shell dpkg --print-architecture)
@@ -36,7 +36,14 @@ check:
 
 ## test: everything, from the lints to the cluster of real nodes
 test:
-	@scripts/test
+	@mkdir -p build
+	@scripts/test 2>&1 | tee build/test.log
+	@scripts/slowest build/test.log
+
+## test-long: what is run before a release, besides `make test`; takes hours
+test-long: deps
+	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults --test lock_model
+	$(MAKE) soak test-next fuzz test-vm
 
 ## deb: the packages, of the agent and of the hub; prints where they are
 deb: deps $(DEB) $(HUB_DEB)
