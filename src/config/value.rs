@@ -134,6 +134,7 @@ fn word<T: Copy>(
 pub(super) fn origins(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Origins> {
     let pattern = |text: &str| match Pattern::parse(text) {
         Ok(_) => Ok(()),
+        Err(_) if Origins::in_list(text).is_some() => Ok(()),
         Err(why) => {
             let help = "write such as \"o=Debian,n=${codename}-security\"".to_owned();
             Err((format!("{text:?} is no pattern of archives: {why}"), Some(help)))

@@ -327,6 +327,15 @@ mod tests {
     }
 
     #[test]
+    fn a_list_of_patterns_may_have_a_word() {
+        let origins = Origins::Patterns(vec!["security".into(), "o=Docker".into()]);
+        let is = |release| allowed(&origins, debian(), &[release]);
+        assert!(is(release("Debian", "x", "bookworm-security", "Debian-Security")));
+        assert!(is(release("Docker", "x", "y", "z")));
+        assert!(!is(release("Debian", "x", "bookworm", "Debian")));
+    }
+
+    #[test]
     fn an_unknown_distribution_needs_patterns() {
         let mint = Distribution::parse("ID=linuxmint\nVERSION_CODENAME=wilma\n");
         for origins in [Origins::Distribution, Origins::Security] {

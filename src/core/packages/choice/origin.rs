@@ -272,6 +272,13 @@ impl Origins {
     pub const WORDS: [(&'static str, Self); 3] =
         [("distribution", Self::Distribution), ("security", Self::Security), ("all", Self::All)];
 
+    /// What `text` stands for in a list of patterns, if it is a word.
+    #[must_use]
+    pub fn in_list(text: &str) -> Option<Self> {
+        let found = Self::WORDS.into_iter().find(|(word, _)| *word == text);
+        found.map(|(_, origins)| origins).filter(|origins| *origins != Self::All)
+    }
+
     /// The patterns meant; `None` for everything.
     ///
     /// # Errors
@@ -294,7 +301,13 @@ impl Origins {
         let (release, security) = distribution.archives();
         let texts: Vec<String> = match self {
             Self::All => return Ok(None),
-            Self::Patterns(patterns) => patterns.clone(),
+            Self::Patterns(patterns) => {
+                let each = patterns.iter().map(|text| match Self::in_list(text) {
+                    Some(word) => word.texts(distribution).map(Option::unwrap_or_default),
+                    None => Ok(vec![text.clone()]),
+                });
+                each.collect::<Result<Vec<_>, _>>()?.concat()
+            }
             Self::Distribution | Self::Security if distribution.codename.is_empty() => {
                 return Err("which release this is cannot be told, since /etc/os-release has no \
                             VERSION_CODENAME: name its archives in packages.origins \
