@@ -196,6 +196,9 @@ pub(super) fn only_known(
         }
         good = false;
         let help = match suggest::nearest(name.get_ref(), words()) {
+            _ if name.get_ref() == "strategy" => {
+                "move it to the top of the file, above the first table".to_owned()
+            }
             Some(found) => format!("did you mean \"{found}\"?"),
             None => format!("known here: {}", suggest::listed(words())),
         };

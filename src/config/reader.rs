@@ -59,7 +59,10 @@ fn syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> Config
         key: String::new(),
         kind: Kind::Syntax,
         problem: error.message().replace('\n', " "),
-        help: None,
+        help: error
+            .message()
+            .contains("must be quoted")
+            .then(|| "put the value in quotes, as in strategy = \"reboot\"".to_owned()),
     }
 }
 

@@ -131,7 +131,10 @@ impl Client {
     /// The newest root: the admin's own, where it is newer than what was seen.
     fn root(&self) -> Result<Vec<u8>, ChannelError> {
         let trusted = fs::read(&self.trust).map_err(|error| {
-            let said = format!("{}: {error}", self.trust.display());
+            let said = format!(
+                "{}: {error}; copy the channel's metadata/1.root.json there",
+                self.trust.display()
+            );
             ChannelError::new("the root that is trusted", Reason::Store, said)
         })?;
         let seen = self.store.root()?;
@@ -154,6 +157,10 @@ impl Channel {
     /// When there is no such channel, or its listing is not what was signed, or cannot be obeyed.
     pub async fn listing(&self, name: &str) -> Result<Listing, ChannelError> {
         let what = format!("channel {name}");
+        if self.size(&listing_name(name)).is_none() {
+            let said = format!("the channels are: {}", self.names().join(", "));
+            return Err(ChannelError::new(&what, Reason::Missing, said));
+        }
         let text = self.document(&what, &listing_name(name)).await?;
         let obeyed = Listing::parse(&text, name);
         obeyed.map_err(|error| ChannelError::new(&what, Reason::Document, error.to_string()))

@@ -19,7 +19,7 @@ pub async fn announce(context: &Context, left: Duration) -> Result<(), WorkloadE
     info!(sessions = sessions.len(), "telling who is logged in: updates begin in {left}");
     let text = format!(
         "\r\n{name} is taken out of service for updates in {left}, and may reboot.\r\n\
-         An administrator can call it off: rebootctl cancel\r\n"
+         An administrator can call it off: sudo rebootctl cancel\r\n"
     );
     // It waits for no terminal.
     sessions::tell(&sessions, &text);

@@ -30,7 +30,13 @@ pub(super) async fn sign<T: Role + Serialize>(
     let keys: Vec<Box<dyn KeySource>> =
         files.iter().map(|file| Box::new(file.clone()) as Box<dyn KeySource>).collect();
     let signed = SignedRole::new(role, holder, &keys, &SystemRandom::new()).await;
-    signed.map_err(|error| PublishError::Sign { what, said: chain(&error) })
+    signed.map_err(|error| {
+let said = match error {
+tough::error::Error::KeysNotFoundInRoot { .. } => "its key is not in the folder keys; put it there, or give renew-root a root key with --key FILE".to_owned(),
+error => chain(&error),
+};
+PublishError::Sign { what, said }
+})
 }
 
 pub(super) fn role<T: DeserializeOwned>(value: Value) -> Result<T> {

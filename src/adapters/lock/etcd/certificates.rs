@@ -99,7 +99,8 @@ pub(super) fn read(what: &str, path: &Path) -> Result<Vec<u8>, String> {
     fs::read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => of(what, path, "no such file"),
         ErrorKind::PermissionDenied => {
-            of(what, path, "permission denied: let the user that runs this program read it")
+            of(what, path, "permission denied: for the agent, `chown root:lockkeeper` and `chmod 640` it; for the hub, \
+             the group is lockkeeper-hub")
         }
         _ => of(what, path, &format!("cannot be read ({error})")),
     })
