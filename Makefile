@@ -54,6 +54,12 @@ $(DEB) $(HUB_DEB) &: $(DEB_SOURCES)
 	mkdir -p $(PACKAGES)
 	LOCKKEEPER_BIN_DIR=$(CARGO_TARGET_DIR)/$(PROFILE:dev=debug) LOCKKEEPER_DEB_DIR=$(PACKAGES) debian/rules binary
 
+## apt-repository: adds the packages to a signed apt archive in DIR; RELEASE_KEY names the key
+DIR = build/apt
+.PHONY: apt-repository
+apt-repository: deps $(DEB) $(HUB_DEB)
+	scripts/apt-repository "$(DIR)" $(DEB) $(HUB_DEB)
+
 ## lint-deb: what Debian's checker of packages says of them; what is overridden has its reason
 lint-deb: deps $(DEB) $(HUB_DEB)
 	lintian --pedantic --fail-on error,warning,info,pedantic $(DEB) $(HUB_DEB)
