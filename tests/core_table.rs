@@ -16,6 +16,8 @@ mod claims;
 #[path = "support/core.rs"]
 mod support;
 
+#[path = "core/by_hand.rs"]
+mod by_hand;
 #[path = "core/complete.rs"]
 mod complete;
 #[path = "core/doctor.rs"]

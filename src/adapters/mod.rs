@@ -14,6 +14,7 @@ pub mod containers;
 pub mod deb_version;
 pub mod digest;
 pub mod dnf;
+pub mod foreground;
 pub mod forgets;
 mod http;
 pub mod image_slots;

@@ -99,6 +99,21 @@ pub enum Command {
         #[arg(long)]
         now: bool,
     },
+    /// Run a command in this machine's turn: take a slot, drain, run it, check health, give the slot back.
+    ///
+    /// Does not wait for a maintenance window. Exits with the command's code, or with 1 if the machine did
+    /// not get its turn or is not healthy afterwards.
+    Run {
+        /// What other machines are told (default: the program's name).
+        #[arg(long)]
+        reason: Option<String>,
+        /// Give up if the command cannot begin within this time ("30m").
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        timeout: Option<Duration>,
+        /// The program and its arguments.
+        #[arg(required = true, trailing_var_arg = true)]
+        command: Vec<std::ffi::OsString>,
+    },
     /// Accept this machine's state after a failed update or reboot: ignore what is missing or failing, give
     /// the slot back, and resume the group if this machine halted it.
     Accept {

@@ -20,7 +20,7 @@ pub fn brief(doc: &StatusDoc, now: Timestamp) -> String {
     let why = &doc.verdict;
     let is_at_rest = AT_REST.contains(&doc.phase.as_str());
     let under_way = (!is_at_rest).then(|| match doc.phase.as_str() {
-        "failed" | "undoing" => why.text.clone(),
+        "failed" | "undoing" | "running" => why.text.clone(),
         phase => format!("an update or reboot is under way ({phase}): {}", why.text),
     });
     let said = |word: Word| {

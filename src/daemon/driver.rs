@@ -128,7 +128,9 @@ impl Agent {
             name,
             paths.state_dir.clone(),
         );
-        let resumed = resume(state.clone(), &boot, &policy, now);
+        let in_fleet = matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock);
+        let outage = state.outage_in(&boot, now.wall).filter(|_| in_fleet);
+        let resumed = resume(State { outage, ..state.clone() }, &boot, &policy, now);
         info!(
             "starting in phase {}, resuming as {}",
             state.phase.word(),

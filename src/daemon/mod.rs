@@ -9,6 +9,7 @@ mod accept;
 mod beginning;
 mod calls;
 mod canary;
+mod command;
 mod connect;
 mod disk;
 mod driver;

@@ -7,7 +7,7 @@ use tracing::debug;
 use zbus::{Connection, fdo, message::Header, object_server::SignalEmitter};
 
 use super::{
-    accept,
+    accept, command,
     heard::Heard,
     input::{Input, now},
     missed,
@@ -20,6 +20,7 @@ use crate::{
     },
     core::{
         cycle::{
+            command::{Command, News},
             event::{Ask, Event},
             progress::Progress,
         },
@@ -48,10 +49,11 @@ pub(super) async fn serve(
 ) -> zbus::Result<()> {
     let heard = Heard::begin(snapshots.clone());
     let status = StatusInterface::new(snapshots.clone(), inputs.clone(), heard);
-    let control = ControlInterface::new(snapshots.clone(), inputs);
+    let control = ControlInterface::new(snapshots.clone(), inputs.clone());
     bus.object_server().at(AGENT_PATH, status).await?;
     bus.object_server().at(AGENT_PATH, control).await?;
     tokio::spawn(signal_progress(bus.clone(), snapshots.clone()));
+    tokio::spawn(command::watch(bus.clone(), snapshots.clone(), inputs));
     tokio::spawn(missed::watch(bus.clone(), snapshots));
     bus.request_name(AGENT_NAME).await
 }
@@ -252,6 +254,35 @@ impl ControlInterface {
         let Some(wish) = wish else { return json(&doc) };
         self.wish(wish).await?;
         json(&AcceptedDoc { resumed: accept::resume(&snapshot).await.map_err(failed)?, ..doc })
+    }
+
+    async fn begin_turn(
+        &self,
+        reason: &str,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> fdo::Result<()> {
+        let reason = command::reason(reason, &caller(bus, &header).await)?;
+        let caller = command::caller(bus, &header)?;
+        self.wish(Event::Command(News::Asked(Command { caller, reason }))).await
+    }
+
+    #[allow(clippy::needless_pass_by_value, reason = "as zbus calls it")]
+    fn turn(
+        &self,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> fdo::Result<String> {
+        json(&command::turn(&self.snapshots.borrow(), &command::caller(bus, &header)?))
+    }
+
+    async fn end_turn(
+        &self,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> fdo::Result<String> {
+        self.wish(Event::Command(News::Ended(command::caller(bus, &header)?))).await?;
+        self.turn(bus, header)
     }
 
     async fn cancel(&self) -> fdo::Result<()> {

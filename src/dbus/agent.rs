@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::executor::PlanDetails;
 use crate::core::{
-    cycle::{progress::Progress, state::LastCycle, verdict::Verdict},
+    cycle::{command::Turn, progress::Progress, state::LastCycle, verdict::Verdict},
     lock::semaphore::{Halt, SlotsView, Ticket},
     packages::{choice::KeptBack, plan::Plan},
 };
@@ -62,6 +62,15 @@ pub struct StatusDoc {
     pub config_problem: Option<String>,
     /// The lock of each group, in the order of `groups`; that of etcd's members last, if it is in use.
     pub locks: Vec<LockDoc>,
+}
+
+/// Answer of `Turn`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TurnDoc {
+    /// How far it has come.
+    pub turn: Turn,
+    /// What it waits for, or what has ended it.
+    pub why: Verdict,
 }
 
 /// The lock of one group as this node sees it.
@@ -262,6 +271,12 @@ pub trait Control {
     /// Takes this machine as it is after an update or a reboot that failed. `request`: an [`AcceptRequest`];
     /// answers with an [`AcceptedDoc`].
     fn accept(&self, request: &str) -> zbus::Result<String>;
+    /// Asks for a slot and a drain, for a command that the caller runs. The turn belongs to this connection.
+    fn begin_turn(&self, reason: &str) -> zbus::Result<()>;
+    /// How far the caller's turn has come: a [`TurnDoc`] as JSON. Cheap to ask.
+    fn turn(&self) -> zbus::Result<String>;
+    /// Says that the caller's command has ended, or will not be started. Answers like `Turn`.
+    fn end_turn(&self) -> zbus::Result<String>;
     /// Forgets an asked-for reboot.
     fn cancel(&self) -> zbus::Result<()>;
     /// Lets what failed here be tried again, and checks: a version, the first digits of a plan or an image,

@@ -33,6 +33,7 @@ fn phase(phase: &Phase) -> usize {
         Phase::Undoing { .. } => 19,
         Phase::Releasing { ended: Ended::RolledBack, .. } => 20,
         Phase::Returning { .. } => 21,
+        Phase::Running { .. } => 22,
     }
 }
 
@@ -52,6 +53,7 @@ fn event(event: &Event) -> usize {
         Event::Accept(_) => 11,
         Event::Ask(Ask::Rehearse { .. }) => 12,
         Event::Ask(Ask::Apply) => 13,
+        Event::Command(_) => 14,
     }
 }
 
@@ -113,9 +115,9 @@ fn occur(what: &str, numbers: impl Iterator<Item = usize>, count: usize) {
 #[test]
 fn every_variant_has_its_row() {
     let rows = situations::all();
-    occur("phase", rows.iter().map(|row| phase(&row.state.phase)), 22);
+    occur("phase", rows.iter().map(|row| phase(&row.state.phase)), 23);
     occur("supply task", rows.iter().map(|row| supply(&row.state.supply.task)), 3);
     occur("task", rows.iter().map(|row| task(&row.state.task)), 3);
-    occur("event", events::all(events::STALE).iter().map(|(_, e)| event(e)), 14);
+    occur("event", events::all(events::STALE).iter().map(|(_, e)| event(e)), 15);
     occur("outcome", events::outcomes().iter().map(|(_, o)| outcome(o)), 28);
 }

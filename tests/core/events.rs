@@ -1,7 +1,9 @@
 //! The columns of the table: every event and every answer, in each variant that matters.
 
+use crate::by_hand;
 use lockkeeper::core::{
     cycle::{
+        command::News,
         effect::EffectId,
         event::{Again, Ask, Event, Outcome},
         state::Accepted,
@@ -47,6 +49,7 @@ pub fn facts() -> Vec<(&'static str, Event)> {
         ("ask cancel", Event::Ask(Ask::Cancel)),
         ("ask apply", Event::Ask(Ask::Apply)),
         ("ask rehearsal", Event::Ask(Ask::Rehearse { now: true })),
+        ("ask command", Event::Command(News::Asked(by_hand::command()))),
         ("allow", Event::Allow(plan(0).id)),
         ("accept", Event::Accept(accepted(false))),
         ("accept and allow", Event::Accept(accepted(true))),

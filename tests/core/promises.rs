@@ -109,8 +109,9 @@ fn every_order_has_its_number_and_is_awaited() {
 #[test]
 fn nothing_is_left_without_an_answer_to_come_or_a_time_to_act() {
     let check = |row: &Situation, name: &str, result: &Step| {
-        let steady = matches!(result.state.phase, Phase::Steady);
-        assert!(steady || result.state.task != Task::Due, "{name}");
+        // The end of a command comes from its caller.
+        let idle = matches!(result.state.phase, Phase::Steady | Phase::Running { .. });
+        assert!(idle || result.state.task != Task::Due, "{name}");
         let wakeup = next_wakeup(&result.state, row.now);
         assert!(wakeup > row.now.mono, "{name}: wakes up at once, for ever");
         assert!(wakeup.since(row.now.mono).as_secs() <= 60, "{name}: looks once a minute");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::by_hand;
 use lockkeeper::core::{
     cycle::{
         effect::EffectId,
@@ -293,6 +294,8 @@ fn queue() -> Vec<Situation> {
 
 fn held() -> Vec<Situation> {
     let recording = |job| in_phase(Phase::Recording { job });
+    let job = Job { command: Some(by_hand::me()), now: true, ..reboot_only() };
+    let lost = State { task: Task::Due, ..in_phase(Phase::Running { job }) };
     vec![
         row("preflight", in_phase(Phase::Preflight { job: p() })),
         closed("preflight, window closed since", in_phase(Phase::Preflight { job: p() })),
@@ -303,6 +306,8 @@ fn held() -> Vec<Situation> {
         row("recording before a boot that installs", recording(at_boot())),
         closed("recording before a boot that installs, window closed since", recording(at_boot())),
         row("recording, failed four times", in_phase_after(4, Phase::Recording { job: p() })),
+        row("running a command", State { command: Some(by_hand::command()), ..lost.clone() }),
+        row("running a command whose caller has gone", lost),
         row("applying, first order", in_phase(Phase::Applying { job: p(), orders: 1 })),
         row("applying, second order", in_phase(Phase::Applying { job: p(), orders: 2 })),
         row("applying, tenth order", in_phase_after(9, Phase::Applying { job: p(), orders: 10 })),

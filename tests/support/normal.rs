@@ -153,6 +153,7 @@ fn phase(phase: &mut Phase) {
         | Phase::Draining { .. }
         | Phase::Recording { .. }
         | Phase::Applying { .. }
+        | Phase::Running { .. }
         | Phase::Deciding { .. }
         | Phase::Rebooting { .. }
         | Phase::Restoring { .. }
@@ -171,6 +172,7 @@ fn job(phase: &mut Phase) -> Option<&mut Job> {
         | Phase::Draining { job }
         | Phase::Recording { job }
         | Phase::Applying { job, .. }
+        | Phase::Running { job }
         | Phase::Deciding { job }
         | Phase::Rebooting { job, .. }
         | Phase::Restoring { job }

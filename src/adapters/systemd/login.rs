@@ -27,6 +27,12 @@ pub enum Rebooting {
     Refused(String),
 }
 
+/// logind's note of a shutdown that is scheduled (`shutdown -r +5`), if there is one.
+#[must_use]
+pub fn scheduled_shutdown() -> Option<String> {
+    std::fs::read_to_string("/run/systemd/shutdown/scheduled").ok()
+}
+
 impl Systemd {
     pub(super) async fn login(&self) -> Result<LoginProxy<'_>, SystemdError> {
         LoginProxy::builder(&self.bus)
@@ -88,14 +94,24 @@ impl Systemd {
     /// Whether a reboot or shutdown is under way that logind was asked for.
     pub async fn is_leaving(&self) -> Result<bool, SystemdError> {
         match self.login().await?.preparing_for_shutdown().await {
-            Err(_) if self.is_without_logind().await => {
-                let manager = ManagerProxy::new(&self.bus).await;
-                let manager = manager.map_err(failed("the connection to systemd"))?;
-                let state = manager.system_state().await.map_err(failed("reading SystemState"))?;
-                Ok(state == "stopping")
-            }
+            Err(_) if self.is_without_logind().await => self.is_stopping().await,
             leaving => leaving.map_err(failed("reading PreparingForShutdown")),
         }
+    }
+
+    /// Whether a reboot or shutdown is under way, with logind or without.
+    pub async fn is_going_down(&self) -> Result<bool, SystemdError> {
+        match self.is_leaving().await {
+            Ok(true) => Ok(true),
+            // logind is among the first to stop.
+            leaving => Ok(self.is_stopping().await? || leaving?),
+        }
+    }
+
+    async fn is_stopping(&self) -> Result<bool, SystemdError> {
+        let manager = ManagerProxy::new(&self.bus).await;
+        let manager = manager.map_err(failed("the connection to systemd"))?;
+        Ok(manager.system_state().await.map_err(failed("reading SystemState"))? == "stopping")
     }
 
     async fn leave(&self, way: Option<u64>) -> Result<Rebooting, SystemdError> {

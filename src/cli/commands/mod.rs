@@ -6,6 +6,7 @@ mod doctor;
 mod halt;
 mod healthy;
 mod hooks;
+mod in_turn;
 mod leave;
 mod lock;
 mod migrate;
@@ -44,6 +45,7 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Accept { names, reason, allow, json } => {
             agent::accept(AcceptRequest { names, why: reason, allow }, json).await
         }
+        Command::Run { reason, timeout, command } => in_turn::run(&command, reason, timeout).await,
         Command::Cancel => agent::cancel().await,
         Command::SendNeedReboot => agent::reboot(false).await,
         Command::Lock { id, reason, expected, target } => {

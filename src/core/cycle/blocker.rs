@@ -133,6 +133,8 @@ pub fn clear(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
         Kind::Users => !job.now,
         // It matters only for the window.
         Kind::Clock => !job.now,
+        // These forbid a reboot, and the command may be their cure.
+        Kind::PackagesBroken | Kind::PackagesChanged if job.command.is_some() => false,
         Kind::PackagesBroken => job.plan.is_none() || job.at_boot,
         Kind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
         _ => true,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{blocker::Blocker, effect::EffectId, state::Accepted};
+use super::{blocker::Blocker, command::News, effect::EffectId, state::Accepted};
 use crate::core::{
     lock::semaphore::Views,
     packages::{
@@ -31,6 +31,8 @@ pub enum Event {
     Allow(PlanId),
     /// Somebody takes this machine as it is.
     Accept(Accepted),
+    /// News of an admin's command.
+    Command(News),
     /// What is not finished in the packages was looked at.
     Packages(Unfinished),
     /// An effect ended.

@@ -13,6 +13,7 @@ use super::{
     verdict::{Concern, Verdict, Word},
 };
 use crate::core::{
+    fleet::outage,
     lock::semaphore::{Holder, SlotsView, Views},
     packages::{choice::Code, plan::PlanId},
     reboot::reboots::answered,
@@ -68,6 +69,7 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
     .chain(hole(state))
     .chain(retrying(state))
     .chain(last(state))
+    .chain(down_without_slot(state, policy, now))
     .chain(cure(state, policy))
     .chain(awaited(state))
     .filter(|other| other.code != verdict.code)
@@ -99,6 +101,17 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Recording { .. } => {
             doing(Word::Recording, "writing down what is running".to_owned())
         }
+        Phase::Running { job } if state.command.is_some() => {
+            doing(Word::Running, format!("waiting for the end of {}", what(job)))
+        }
+        Phase::Running { job } => doing(
+            Word::CommandLost,
+            format!(
+                "`rebootctl run` has gone, and {} may still be running; the slot is kept until \
+                 `rebootctl cancel` or a reboot",
+                what(job)
+            ),
+        ),
         Phase::Applying { job, .. } if job.image => {
             doing(Word::Applying, format!("seeing whether the machine runs {}", what(job)))
         }
@@ -146,6 +159,7 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
 fn failed(job: &Job, reason: &str, halted: bool) -> String {
     let what = match job {
         Job { plan: Some(_), .. } => "the update failed",
+        Job { command: Some(_), .. } => "this machine is not healthy after a command",
         Job { rehearsal: true, .. } => "the rehearsal shows what does not survive a reboot",
         Job { .. } => "this machine is not healthy after a reboot",
     };
@@ -168,6 +182,11 @@ fn last(state: &State) -> Option<Verdict> {
     let text =
         format!("{} took this machine as it was{why}: {}", accepted.by, accepted.what.join("; "));
     Some(Verdict::new(Word::Accepted, text).since(accepted.at))
+}
+
+fn down_without_slot(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
+    let back = state.outage.filter(|outage| outage.is_news(now.wall))?.back;
+    Some(Verdict::new(Word::DownWithoutSlot, outage::sentence(&policy.name, back)).since(back))
 }
 
 /// A newer version that a failed machine waits to try.
@@ -466,6 +485,7 @@ fn retrying(state: &State) -> Option<Verdict> {
 fn what(job: &Job) -> String {
     match &job.plan {
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
+        None if job.command.is_some() => format!("a command ({})", job.reason),
         None => format!("a reboot ({})", job.reason),
     }
 }

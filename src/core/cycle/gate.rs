@@ -15,6 +15,10 @@ use crate::core::{
 /// What this node wants to do, if anything: the job of the next cycle.
 #[must_use]
 pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
+    if let Some(command) = &state.command {
+        let (reason, command) = (command.reason.clone(), Some(command.caller.clone()));
+        return Some(Job { reason, command, now: true, ..Job::default() });
+    }
     let plan = state
         .staged
         .as_ref()
@@ -143,7 +147,7 @@ pub fn repairs(state: &State, job: &Job) -> bool {
 /// The verdict that forbids it.
 pub fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let again = job.at_boot && state.in_vain > 0;
-    if job.always_reboot || (job.plan.is_some() && !again) {
+    if job.always_reboot || job.command.is_some() || (job.plan.is_some() && !again) {
         return Ok(());
     }
     state.reboots.may_another(&state.boot_id, now, &job.reason)

@@ -261,6 +261,7 @@ pub fn undrain_follows_drain(before: &State, after: &State) -> Check {
         Phase::Draining { .. }
         | Phase::Recording { .. }
         | Phase::Applying { .. }
+        | Phase::Running { .. }
         | Phase::Deciding { .. }
         | Phase::Rebooting { .. }
         | Phase::Restoring { .. }

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::command::Caller;
 use crate::core::packages::plan::PlanId;
 
 /// What one cycle is about.
@@ -39,6 +40,9 @@ pub struct Job {
     /// A reboot that is to show what survives one; nothing is installed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub rehearsal: bool,
+    /// The cycle is for this caller's command; nothing is installed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Caller>,
     /// The failed cycle that this one may cure. The machine has been out of service since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cures: Option<Box<Failure>>,

@@ -1,6 +1,7 @@
 //! One update of one machine: its state, the events that change it, and the effects that follow.
 
 pub mod blocker;
+pub mod command;
 pub mod effect;
 pub mod event;
 pub mod explain;

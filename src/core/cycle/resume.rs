@@ -17,6 +17,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
     if rebooted {
         // The old monotonic clock is gone, and so is what it timed.
         state.hold_off = None;
+        state.command = None;
         // In a boot that was to install, nothing has come of it yet.
         if !state.phase.job().is_some_and(|job| job.at_boot) {
             state.in_vain = 0;
@@ -49,6 +50,11 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         }
         same @ (Phase::Preflight { .. } | Phase::Draining { .. } | Phase::Recording { .. }) => same,
         same @ (Phase::Applying { .. } | Phase::Undoing { .. }) => same,
+        Phase::Running { job } if rebooted => {
+            state.reboots.made(boot, now, true);
+            Phase::Restoring { job }
+        }
+        same @ Phase::Running { .. } => same,
         // Also where it came too late to be waited for.
         Phase::Rebooting { job, .. } | Phase::Failed { job, cause: Cause::Reboot, .. }
             if rebooted && job.at_boot =>

@@ -6,8 +6,16 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use super::job::{Accepted, Cause, Ended, Failure, Job, Undone};
-use super::{effect::EffectId, event::Again, job::is_false, patience::Patience, verdict::Verdict};
+use super::{
+    command::{Caller, Command, Turn},
+    effect::EffectId,
+    event::Again,
+    job::is_false,
+    patience::Patience,
+    verdict::Verdict,
+};
 use crate::core::{
+    fleet::outage::Outage,
     lock::semaphore::Views,
     packages::{
         choice::KeptBack,
@@ -68,6 +76,12 @@ pub struct State {
     /// Since when an admin wants to have done at once what is to be done; until nothing is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_once: Option<Timestamp>,
+    /// An admin's command that waits for its turn or runs, while its caller is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Command>,
+    /// The machine held no slot when it last went down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Outage>,
     /// Plans that failed on this node: never tried again by themselves.
     pub denied: BTreeMap<PlanId, Denied>,
     /// Do not try before this, and why.
@@ -118,6 +132,11 @@ pub enum Phase {
     },
     /// Writing down what is running.
     Recording {
+        /// What for.
+        job: Job,
+    },
+    /// Waiting for the end of an admin's command.
+    Running {
         /// What for.
         job: Job,
     },
@@ -396,6 +415,8 @@ impl State {
             repairs: Repairs::default(),
             request: None,
             at_once: None,
+            command: None,
+            outage: None,
             denied: BTreeMap::new(),
             hold_off: None,
             in_vain: 0,
@@ -408,6 +429,29 @@ impl State {
 }
 
 impl State {
+    /// How far the turn of `caller`'s command has come.
+    #[must_use]
+    pub fn turn(&self, caller: &Caller) -> Turn {
+        let waits = self.command.as_ref().is_some_and(|command| command.caller == *caller);
+        let holds = self.phase.held().is_some_and(|job| job.command.as_ref() == Some(caller));
+        match self.phase {
+            Phase::Running { .. } if waits && holds => Turn::Go,
+            Phase::Failed { .. } if holds => Turn::Failed,
+            _ if waits => Turn::Waiting,
+            _ if holds => Turn::Ending,
+            _ => Turn::Over,
+        }
+    }
+
+    /// The outage to remember when the agent finds this state in `boot`.
+    #[must_use]
+    pub fn outage_in(&self, boot: &BootId, now: Timestamp) -> Option<Outage> {
+        if self.boot_id == *boot {
+            return self.outage;
+        }
+        self.phase.held().is_none().then_some(Outage { back: now, confirmed: false })
+    }
+
     /// Updates may be looked for: nothing of ours changes the machine. One that has failed goes on looking,
     /// since a newer version is often the cure.
     #[must_use]
@@ -431,6 +475,7 @@ impl Phase {
             Self::Preflight { .. } => "preflight",
             Self::Draining { .. } => "draining",
             Self::Recording { .. } => "recording",
+            Self::Running { .. } => "running",
             Self::Applying { .. } => "applying",
             Self::Deciding { .. } => "deciding",
             Self::Rebooting { .. } => "rebooting",
@@ -461,6 +506,7 @@ impl Phase {
             Self::Preflight { job }
             | Self::Draining { job }
             | Self::Recording { job }
+            | Self::Running { job }
             | Self::Applying { job, .. }
             | Self::Deciding { job }
             | Self::Rebooting { job, .. }
@@ -471,6 +517,19 @@ impl Phase {
             | Self::Releasing { job, .. }
             | Self::Undoing { job, .. }
             | Self::Failed { job, .. } => Some(job),
+        }
+    }
+
+    /// The way out of a cycle that holds a slot and has changed nothing yet.
+    #[must_use]
+    pub fn called_off(self) -> Option<Self> {
+        let ended = Ended::GaveBack;
+        match self {
+            Self::Preflight { job } => Some(Self::Releasing { job, ended }),
+            Self::Draining { job } | Self::Recording { job } => {
+                Some(Self::Returning { job, ended })
+            }
+            _ => None,
         }
     }
 
@@ -488,6 +547,7 @@ impl Phase {
             | Self::Recording { .. }
             | Self::Returning { ended: Ended::GaveBack, .. } => "draining",
             Self::Applying { .. }
+            | Self::Running { .. }
             | Self::Deciding { .. }
             | Self::Rebooting { .. }
             | Self::Restoring { .. }

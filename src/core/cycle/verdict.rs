@@ -81,6 +81,7 @@ words! {
     RebootRequested = "reboot-requested", None;
     CureStaged = "cure-staged", None;
     Accepted = "accepted", None;
+    DownWithoutSlot = "down-without-slot", None;
     Rehearsed = "rehearsed", None;
     Restarted = "restarted", None;
     ConfigurationPending = "configuration-pending", Now;
@@ -118,6 +119,8 @@ words! {
     Preflight = "preflight", None;
     Draining = "draining", None;
     Recording = "recording", None;
+    Running = "running", None;
+    CommandLost = "command-lost", Now;
     Applying = "applying", None;
     Deciding = "deciding", None;
     Rebooting = "rebooting", None;

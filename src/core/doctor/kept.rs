@@ -35,6 +35,12 @@ pub(super) fn halts(halts: &[(String, Halt)]) -> impl Iterator<Item = Finding> {
     halts.iter().map(|(group, halt)| lock::halted(group, halt, &format!(" --group {group}")))
 }
 
+/// What the agent says of an outage.
+pub(super) fn outage(verdicts: &[Waits]) -> Option<Finding> {
+    let found = verdicts.iter().find(|waits| waits.verdict.word() == Some(Word::DownWithoutSlot));
+    found.map(|waits| lock::down_without_slot(&waits.verdict.text))
+}
+
 fn said(verdict: &Verdict) -> String {
     let since = verdict.since.map(|since| format!(", since {since}")).unwrap_or_default();
     format!("{}{since}", verdict.text)
@@ -60,6 +66,7 @@ fn mends(word: Word) -> Vec<String> {
         Word::RebootLimit => &["rebootctl reboot  # once it is known what asks for it"],
         Word::ConfigurationPending => &["rebootctl config check", "systemctl reload lockkeeperd"],
         Word::Failed => &["rebootctl explain", "rebootctl accept  # takes this machine as it is"],
+        Word::CommandLost => &["rebootctl cancel  # once the command has ended"],
         Word::Denied => &["rebootctl explain  # names what lets it be tried again"],
         Word::LockStoreUnreachable | Word::LockStoreUnusable => {
             &["journalctl -u lockkeeperd -n 50  # what the agent, which is not root, gets to see"]

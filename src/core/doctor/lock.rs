@@ -33,6 +33,12 @@ pub(super) fn examine(store: &Store) -> Vec<Finding> {
     findings
 }
 
+/// A machine has come back from a reboot that it had no slot for.
+pub(super) fn down_without_slot(text: &str) -> Finding {
+    let better = "rebootctl reboot --now  # next time, instead of `reboot`".to_owned();
+    warning("down-without-slot", text).mend([better])
+}
+
 fn unreadable(what: &str, why: &str) -> Finding {
     trouble("lock-unreadable", format!("{what} cannot be read: {why}"))
 }
@@ -110,6 +116,13 @@ fn unheard(
         );
         return Finding::new(severity, "holder-down", text).mend([unlock(&gone)]);
     }
+    if node.is_some_and(|node| node.phase == "running") && !holder.overdue {
+        let text = format!(
+            "{holds} and is not heard: its command ({}) may have rebooted it",
+            holder.reason
+        );
+        return warning("holder-down", text).mend([unlock(&gone)]);
+    }
     let last = node.map_or("nothing", |node| &node.phase);
     let text = format!(
         "{holds}, but its agent is not heard (last: {last}); nobody takes the slot from it"
@@ -143,7 +156,7 @@ fn of_silent(store: &Store, nodes: &BTreeMap<String, Node>, id: &str, node: &Nod
         return note("node-replaced", text).mend(forget("forgets the old id"));
     }
     let text = format!(
-        "{name} ({id}) is not heard (last: {}): its agent or the machine is down",
+        "{name} ({id}) is not heard (last: {}): its agent has stopped, or it went down without a slot",
         node.phase
     );
     warning("node-silent", text)

@@ -19,6 +19,7 @@ pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
         .flatten()
         .chain(machine.credential_denied.as_deref().map(not_examined))
         .chain(kept::examine(explained))
+        .chain(kept::outage(explained))
         .chain(kept::halts(halts.unwrap_or_default()))
         .chain(neighbours::examine(machine))
         .chain(machine.failing.iter().map(failing))

@@ -119,6 +119,7 @@ pub fn may_leave(phase: &Phase) -> bool {
         | Phase::Returning { .. }
         | Phase::Releasing { .. } => true,
         Phase::Applying { .. }
+        | Phase::Running { .. }
         | Phase::Deciding { .. }
         | Phase::Rebooting { .. }
         | Phase::Restoring { .. }

@@ -2,3 +2,4 @@
 
 pub mod listed;
 pub mod missed;
+pub mod outage;

@@ -22,7 +22,7 @@ pub(super) const MAX_TRIES: u32 = 5;
 impl Machine<'_> {
     pub(super) fn take_phase_outcome(&mut self, outcome: Outcome) {
         match self.state.phase.clone() {
-            Phase::Steady => self.ignore("nothing was ordered"),
+            Phase::Steady | Phase::Running { .. } => self.ignore("nothing was ordered"),
             Phase::Probing { job } => self.probed(job, outcome),
             Phase::Queued { job } => self.slot(job, outcome),
             Phase::Leaving => self.left(outcome),
@@ -122,6 +122,7 @@ impl Machine<'_> {
 
     fn recorded(&mut self, job: Job, outcome: Outcome) {
         match outcome {
+            Outcome::Recorded if job.command.is_some() => self.go(Phase::Running { job }),
             Outcome::Recorded if job.at_boot => self.boot_to_apply(job),
             Outcome::Recorded if job.plan.is_some() => self.go(Phase::Applying { job, orders: 0 }),
             Outcome::Recorded => self.go(Phase::Deciding { job }),
@@ -358,21 +359,30 @@ impl Machine<'_> {
         }
     }
 
-    /// Ends a cycle that an admin does not want now, if it has changed nothing yet; whether it did.
-    pub(super) fn call_off(&mut self) -> bool {
-        let ended = Ended::GaveBack;
-        let next = match self.state.phase.clone() {
-            Phase::Preflight { job } => Phase::Releasing { job, ended },
-            Phase::Draining { job } | Phase::Recording { job } => Phase::Returning { job, ended },
-            _ => return false,
-        };
-        self.hold_off(CALLED_OFF_PAUSE, Verdict::new(Word::CalledOff, "called off by an admin"));
-        self.go(next);
-        true
+    /// Forgets what an admin has asked for, and ends a cycle that has changed nothing yet.
+    pub(super) fn cancel(&mut self) {
+        let why = |text| Verdict::new(Word::CalledOff, text);
+        if let Some(next) = self.state.phase.clone().called_off() {
+            self.hold_off(
+                CALLED_OFF_PAUSE,
+                why("called off by an admin; no update begins for an hour"),
+            );
+            self.go(next);
+        } else if self.state.phase.held().is_some() && !self.end_lost_command() {
+            return self.ignore("the cycle is under way and cannot be cancelled");
+        } else if self.state.command.is_some() {
+            // This is how its caller learns why.
+            self.hold_off(BLOCKED_PAUSE, why("called off by an admin"));
+        }
+        self.state.request = None;
+        self.state.at_once = None;
+        self.state.command = None;
     }
 
     /// Ends a cycle that has drained the node and changed nothing.
     pub(super) fn give_back(&mut self, job: Job, why: Verdict) {
+        // A command is not tried again: its caller is told why.
+        self.state.command = None;
         self.refused(&job, &why.text);
         self.hold_off_after_vain(why);
         self.go(Phase::Returning { job, ended: Ended::GaveBack });

@@ -31,6 +31,7 @@ impl Machine<'_> {
             | Phase::Draining { .. }
             | Phase::Recording { .. }
             | Phase::Applying { .. }
+            | Phase::Running { .. }
             | Phase::Deciding { .. }
             | Phase::Rebooting { .. }
             | Phase::Restoring { .. }
@@ -74,7 +75,7 @@ impl Machine<'_> {
         }
         let repairs = self.state.phase.job().is_some_and(|job| gate::repairs(&self.state, job));
         match &mut self.state.phase {
-            Phase::Steady => None,
+            Phase::Steady | Phase::Running { .. } => None,
             Phase::Probing { .. } | Phase::Preflight { .. } => Some(Effect::Probe),
             Phase::Queued { job } => {
                 Some(Effect::AcquireSlot { reason: job.reason.clone(), release: job.plan.clone() })

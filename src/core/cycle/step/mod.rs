@@ -1,6 +1,7 @@
 //! One step of the agent: state and event in, state and effects out. Total: an event that makes no
 //! sense here is ignored with a reason.
 
+mod command;
 mod cycle;
 mod duty;
 pub(crate) mod failure;
@@ -89,6 +90,10 @@ impl<'a> Machine<'a> {
             Event::Tick => {}
             Event::PolicyChanged => self.hasten_check(),
             Event::Store(Ok(view)) => {
+                self.state.outage = self
+                    .state
+                    .outage
+                    .and_then(|outage| outage.after_look(&view, &self.policy.node));
                 self.state.store.view = Some(view);
                 self.state.store.at = Some(self.now.wall);
                 self.state.store.error = None;
@@ -107,6 +112,7 @@ impl<'a> Machine<'a> {
                 self.state.denied.remove(&plan);
             }
             Event::Accept(accepted) => self.accept(accepted),
+            Event::Command(news) => self.take_command(news),
             Event::Packages(seen) => self.take_packages(&seen),
             Event::Done { id, outcome } => self.take_outcome(id, outcome),
         }
@@ -145,14 +151,7 @@ impl<'a> Machine<'a> {
                 self.ignore("a cycle is under way: ask for a rehearsal when that has ended");
             }
             Ask::Rehearse { now } => self.request(now, true),
-            Ask::Cancel => {
-                if self.state.phase.held().is_none() || self.call_off() {
-                    self.state.request = None;
-                    self.state.at_once = None;
-                } else {
-                    self.ignore("the cycle is under way and cannot be cancelled");
-                }
-            }
+            Ask::Cancel => self.cancel(),
         }
     }
 

@@ -1,0 +1,63 @@
+//! Running a user's command as a shell would: with this process's terminal, environment and rights.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fs,
+    future::poll_fn,
+    io,
+    os::unix::process::ExitStatusExt as _,
+    task::Poll,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{self, SignalKind};
+
+/// The signals that would otherwise end this process.
+#[derive(Debug)]
+pub struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    /// Catches them from now on. Ignored ones (`nohup`) stay ignored, for the command as well.
+    pub fn catch() -> io::Result<Self> {
+        let status = fs::read_to_string("/proc/self/status")?;
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+        [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM]
+            .into_iter()
+            .filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
+            .map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)))
+            .collect::<io::Result<_>>()
+            .map(Self)
+    }
+
+    /// Waits for one.
+    pub async fn received(&mut self) -> Signal {
+        poll_fn(|context| {
+            let mut all = self.0.iter_mut();
+            all.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal))
+                .map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// Runs `program` to its end, whatever signals arrive. Returns its exit code, or 128 + its signal.
+#[allow(clippy::disallowed_methods)] // this is the adapter
+pub async fn run(program: &OsStr, args: &[OsString], signals: &mut Signals) -> io::Result<u8> {
+    let mut child = tokio::process::Command::new(program).args(args).spawn()?;
+    let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+    let status = loop {
+        tokio::select! {
+            biased;
+            signal = signals.received() => {
+                // A terminal sends the other two to the command itself.
+                if let Some(pid) = pid && [Signal::HUP, Signal::TERM].contains(&signal) {
+                    let _ = kill_process(pid, signal);
+                }
+            }
+            status = child.wait() => break status?,
+        }
+    };
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+}
