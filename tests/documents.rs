@@ -150,6 +150,14 @@ fn each_page_is_in_the_table_of_the_readme() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "the lab, which types them, is in Python")]
+fn each_command_block_is_typed_on_a_node_or_left_out_with_a_reason() {
+    let script = tree().join("tests/cluster/lab/blocks.py");
+    let done = std::process::Command::new("python3").arg(script).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+}
+
+#[test]
 fn each_target_of_make_is_one() {
     let makefile = fs::read_to_string(tree().join("Makefile")).unwrap();
     let mut wrong = Vec::new();

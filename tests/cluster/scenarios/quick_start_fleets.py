@@ -34,6 +34,7 @@ origins = "all"
 """
 
 
+@manual.types_its_pages
 def scenario(lab: Lab) -> None:
     lab.offer("1.0", PACKAGES)
     with_etcd(lab, fresh(lab, ["web-1", "web-2", "web-3"]))
@@ -52,12 +53,14 @@ def fresh(lab: Lab, names: list[str]) -> list[Node]:
         manual.give(node, lab.deb)
         node.write("/etc/lockkeeper/conf.d/50-quick.toml", QUICK)
     each(nodes, lambda node: node.script(f"apt-get -q update && apt-get -qy install {' '.join(PACKAGES)}"))
-    each(nodes, lambda node: node.script("cd /root; apt install ./build/lockkeeper_*.deb"))
+    each(nodes, lambda node: manual.Page(node, DOCUMENT).follow(""))
     return nodes
 
 
 def with_etcd(lab: Lab, nodes: list[Node]) -> None:
-    *on_each, look = manual.blocks(DOCUMENT, "Three machines with etcd")
+    manual.Page(nodes[0], DOCUMENT).follow("One machine")
+    assert nodes[0].status()["strategy"] == "reboot"
+    *on_each, look = manual.section(DOCUMENT, "Three machines with etcd")
     each(nodes, lambda node: manual.follow(node, on_each))
     until("each hears of the others", lambda: nodes[0].rebootctl("nodes", check=False).stdout.count("in-service") == 3, 60)
     [said] = manual.follow(nodes[0], [look])
@@ -67,8 +70,8 @@ def with_etcd(lab: Lab, nodes: list[Node]) -> None:
 
 
 def without_etcd(lab: Lab, nodes: list[Node]) -> None:
-    steps = list(manual.blocks(DOCUMENT, "Two machines without etcd"))
-    both = next(at for at, (file, _) in enumerate(steps) if file.endswith("/lockkeeper.toml"))
+    steps = manual.section(DOCUMENT, "Two machines without etcd")
+    both = next(at for at, step in enumerate(steps) if step.file == "/etc/lockkeeper/lockkeeper.toml")
     first, second = nodes
     manual.follow(first, steps[:both])
     token = "/etc/lockkeeper/hub-token"

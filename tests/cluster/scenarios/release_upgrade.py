@@ -3,6 +3,7 @@ release is installed, whatever `packages.origins` says, `explain`, `status`, `pl
 why, and it goes on when he says that he is done.
 """
 
+from lab import manual
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import Kind
@@ -12,6 +13,7 @@ PACKAGES = {"lab-a": Kind.PLAIN, "lab-b": Kind.PLAIN}
 DONE = "rebootctl allow trixie"
 
 
+@manual.types_its_pages
 def scenario(lab: Lab) -> None:
     debian(lab, "bookworm", "12.4")
     node = lab.single(PACKAGES)
@@ -41,7 +43,7 @@ def scenario(lab: Lab) -> None:
     lab.say("nothing more is installed after the first step")
 
     for _ in range(2):
-        node.rebootctl("allow", "trixie")
+        manual.Page(node, "docs/packages.md").type("rebootctl allow trixie")
     lab.wait_updated([node], "2.0", PACKAGES)
     assert "root says that the upgrade to trixie is done" in node.journal()
     doctor = node.rebootctl("doctor", check=False)
