@@ -197,7 +197,11 @@ async fn a_file_that_was_not_read_yet_is_read_after_a_crash_and_after_a_failure(
     // As after a crash: the file is as it should be, and nobody has read it.
     fs::remove_file(bench.at("broken")).unwrap();
     let done = bench.once(&[]);
-    assert!(done.status.success() && said(&done).contains("has been read now"), "{}", said(&done));
+    assert!(
+        done.status.success() && said(&done).contains("pending reload_cmd has succeeded"),
+        "{}",
+        said(&done)
+    );
     assert_eq!(bench.reloads(), 2);
     assert!(bench.once(&[]).status.success());
     assert_eq!(bench.reloads(), 2, "nothing has changed");

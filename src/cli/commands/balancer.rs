@@ -96,8 +96,10 @@ async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
         troubles.extend(trouble);
         match deliver(resource, &keys).await {
             Ok(Delivered::Same) => {}
-            Ok(Delivered::New) => tracing::info!("{dest} is new, and has been read"),
-            Ok(Delivered::Read) => tracing::info!("{dest} has been read now"),
+            Ok(Delivered::New) => tracing::info!("{dest} was updated"),
+            Ok(Delivered::Read) => {
+                tracing::info!("{dest} was unchanged, and its pending reload_cmd has succeeded");
+            }
             Err(error) => troubles.push(said(&error)),
         }
     }

@@ -278,9 +278,11 @@ async fn check(context: Context) -> Answer {
     let answer = within(CHECK, executor.check(&verified, &paced)).await;
     let answer = answer.map_err(|error| crate::adapters::layout::is_link().unwrap_or(error));
     let answer = answer.map_err(|error| match &unseen {
-        // What is not there was not brought.
-        Some(why) => format!("{error} (the channel could not be seen: {why})"),
-        None => error,
+        // The cause comes first: the executor only misses what was not fetched.
+        Some(why) if !error.contains(why) => {
+            format!("the channel could not be fetched: {why} (then: {error})")
+        }
+        Some(_) | None => error,
     });
     let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer?)?;
     context.show(stale);
