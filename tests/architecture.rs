@@ -29,7 +29,20 @@ const SUBJECTS: &[&str] =
 
 /// What each of the two has beside them.
 const BESIDE_SUBJECTS: &[(&str, &[&str])] = &[
-    ("core", &["digest", "doctor", "fleet", "glob", "migrate", "template", "time", "window"]),
+    (
+        "core",
+        &[
+            "digest",
+            "doctor",
+            "fleet",
+            "glob",
+            "local_time",
+            "migrate",
+            "template",
+            "time",
+            "window",
+        ],
+    ),
     (
         "executor",
         &["answer", "calls", "context", "error", "object", "own_unit", "rules", "serve", "service"],

@@ -14,6 +14,7 @@ pub mod doctor;
 pub mod fleet;
 pub mod glob;
 pub mod images;
+pub mod local_time;
 pub mod lock;
 pub mod migrate;
 pub mod packages;
