@@ -69,6 +69,15 @@ impl Missed {
         Self { schema: SCHEMA, every: every.as_secs(), machines: machines.collect() }
     }
 
+    /// For how many seconds `machine` has been missing, unless it has `told` something new since.
+    #[must_use]
+    pub fn secs(&self, machine: &str, told: i64) -> u64 {
+        self.machines
+            .get(machine)
+            .filter(|silence| silence.told == told)
+            .map_or(0, |silence| silence.secs)
+    }
+
     /// The machines.
     #[must_use]
     pub fn machines(&self) -> &BTreeMap<String, Silence> {
@@ -161,6 +170,7 @@ mod tests {
         };
         assert_eq!((secs(&first), secs(&second)), (vec![0, 0], vec![60, 0]));
         assert_eq!(secs(&third), [180, 120], "the time that the look before has taken for itself");
+        assert_eq!([third.secs("a", 7), third.secs("a", 8), third.secs("c", 7)], [180, 0, 0]);
         let back = third.after(missing(&[("b", 9)]), MINUTE);
         assert_eq!(secs(&back.after(missing(&[("a", 7)]), MINUTE)), [0], "heard in between");
     }

@@ -1,5 +1,15 @@
 //! The machines that share a lock, as the others see them.
 
+pub mod attention;
+pub mod describe;
+pub mod forecast;
 pub mod listed;
+pub mod messages;
+pub mod metrics;
 pub mod missed;
 pub mod outage;
+pub mod overview;
+pub mod record;
+pub mod select;
+pub mod text;
+pub mod timeline;

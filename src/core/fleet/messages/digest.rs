@@ -1,0 +1,92 @@
+//! The digest: what was updated, what waits and why, and what comes next.
+
+use std::collections::BTreeMap;
+
+use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
+
+use super::message::Message;
+use crate::core::fleet::{
+    attention::{DAY, troubles},
+    forecast::forecast,
+    overview::Fleet,
+    text,
+};
+
+/// When digests are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rhythm {
+    /// On Mondays rather than every day.
+    pub weekly: bool,
+    /// At this local time.
+    pub at: Time,
+    /// Also when there is nothing to report.
+    pub always: bool,
+}
+
+impl Rhythm {
+    /// Whether a digest has become due since the `last` one.
+    #[must_use]
+    pub fn is_due(self, last: Timestamp, now: Timestamp, zone: &TimeZone) -> bool {
+        let period = |at: Timestamp| {
+            let local = zone.to_datetime(at);
+            let day =
+                local.date().saturating_sub(Span::new().days(i64::from(local.time() < self.at)));
+            let back = if self.weekly { day.weekday().to_monday_zero_offset() } else { 0 };
+            day.saturating_sub(Span::new().days(i64::from(back)))
+        };
+        period(now) > period(last)
+    }
+}
+
+/// The digest of the time `since`; `None` if there is nothing to report, unless it is wanted `always`.
+#[must_use]
+pub fn digest(fleet: &Fleet, since: Timestamp, now: Timestamp, always: bool) -> Option<Message> {
+    let [mut needy, mut undone, mut updated, mut waiting] =
+        [(); 4].map(|()| BTreeMap::<&str, Vec<&str>>::new());
+    for trouble in troubles(fleet, now, Some(DAY)) {
+        needy.entry(trouble.kind.title()).or_default().push(trouble.name);
+    }
+    for machine in fleet.machines.values() {
+        let Some(report) = machine.report() else { continue };
+        if let Some(cycle) = report.last_cycle.as_ref().filter(|cycle| cycle.at > since) {
+            let list = if cycle.rolled_back { &mut undone } else { &mut updated };
+            list.entry(&cycle.what).or_default().push(&machine.record.name);
+        }
+        if report.wanted.is_some() {
+            waiting.entry(machine.verdict()).or_default().push(&machine.record.name);
+        }
+    }
+    let (mut counts, mut lines) = (Vec::new(), Vec::new());
+    let sections = [
+        ("To look into", needy),
+        ("Rolled back", undone),
+        ("Updated", updated),
+        ("Waiting", waiting),
+    ];
+    for (title, section) in sections.into_iter().filter(|(_, section)| !section.is_empty()) {
+        counts.push(format!(
+            "{} {}",
+            section.values().map(Vec::len).sum::<usize>(),
+            title.to_lowercase()
+        ));
+        lines.push(format!("{title}:"));
+        let mut section: Vec<_> = section.into_iter().collect();
+        section.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
+        let others: Vec<_> =
+            section.drain(section.len().min(8)..).flat_map(|(_, names)| names).collect();
+        section.extend((!others.is_empty()).then_some(("various", others)));
+        lines.extend(
+            section.into_iter().map(|(what, names)| format!("  {}: {what}", text::some(names, 8))),
+        );
+        lines.push(String::new());
+    }
+    if counts.is_empty() {
+        counts.push(always.then_some("nothing to report")?.to_owned());
+    }
+    lines.push(forecast(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary());
+    let whose = match fleet.machines.values().next() {
+        Some(only) if fleet.machines.len() == 1 => only.record.name.clone(),
+        _ => text::machines(fleet.machines.len()),
+    };
+    Some(Message::new("digest", now, &format!("{whose}: {}", counts.join(", ")), lines))
+}

@@ -1,0 +1,39 @@
+//! A message as a mail for `sendmail -t`.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+
+use super::message::Message;
+use crate::core::fleet::text;
+
+/// Whether `text` may stand in a `To` or `From` header: `root`, `ops@example.com`, `Ops <ops@example.com>`.
+#[must_use]
+pub fn is_address(text: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b" @.+-_=%'<>()\"".contains(&byte);
+    !text.trim().is_empty()
+        && text.len() <= 254
+        && text.bytes().all(plain)
+        && !text.starts_with('-')
+}
+
+/// The mail. Without `from`, sendmail names the sender.
+#[must_use]
+pub fn mail(message: &Message, to: &[String], from: Option<&str>) -> String {
+    let from = from.map(|from| format!("From: {from}\n")).unwrap_or_default();
+    format!(
+        "{from}To: {}\nSubject: [lockkeeper] {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
+         Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n{}\n",
+        to.join(",\n "),
+        header(&text::line(&message.subject, 200)),
+        message.lines.join("\n")
+    )
+}
+
+/// Text that is not ASCII, or looks encoded, becomes encoded words (RFC 2047).
+fn header(text: &str) -> String {
+    if text.is_ascii() && !text.contains("=?") {
+        return text.to_owned();
+    }
+    let letters: Vec<char> = text.chars().collect();
+    let word = |some: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(some)));
+    letters.chunks(7).map(word).collect::<Vec<_>>().join("\n ")
+}

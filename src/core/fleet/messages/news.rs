@@ -1,0 +1,114 @@
+//! What cannot wait for the digest. Each thing is reported once, and all of a kind in one message.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::message::Message;
+use crate::core::{
+    cycle::state::IN_SERVICE,
+    fleet::{
+        attention::{Kind, Trouble, is_deliberate, troubles},
+        overview::Fleet,
+        text,
+    },
+};
+
+/// What has been reported and is not over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reported {
+    /// Host names by node id.
+    pub(super) missing: BTreeMap<String, String>,
+    /// The start of each group's halt.
+    halts: BTreeMap<String, Timestamp>,
+    unchecked: BTreeSet<String>,
+}
+
+impl Reported {
+    /// The messages that are due, which count as reported from now on.
+    pub fn news(
+        &mut self,
+        fleet: &Fleet,
+        now: Timestamp,
+        unchecked_after: Option<Duration>,
+    ) -> Vec<Message> {
+        let troubles = troubles(fleet, now, unchecked_after);
+        let of = |kind: Kind| troubles.iter().filter(move |trouble| trouble.kind == kind);
+        let halts = fleet
+            .groups
+            .iter()
+            .filter_map(|(group, view)| Some((group.clone(), view.slots.halt.as_ref()?.since)));
+        let halts: BTreeMap<_, _> = halts.collect();
+
+        let late: Vec<_> =
+            of(Kind::NotBack).filter(|late| !self.missing.contains_key(late.id)).collect();
+        let halted: Vec<_> = of(Kind::Halted)
+            .filter(|group| self.halts.get(group.id) != halts.get(group.id))
+            .collect();
+        let known = |id: &str| self.unchecked.contains(id) || self.missing.contains_key(id);
+        let unchecked: Vec<_> = of(Kind::Unchecked).filter(|machine| !known(machine.id)).collect();
+
+        let back = self.back(fleet, now);
+        self.missing.extend(late.iter().map(|late| (late.id.to_owned(), late.name.to_owned())));
+        self.halts = halts;
+        self.unchecked = of(Kind::Unchecked).map(|machine| machine.id.to_owned()).collect();
+        let each = [("not-back", late), ("halted", halted), ("unchecked", unchecked)];
+        each.into_iter()
+            .filter_map(|(event, troubles)| message(event, &troubles, now))
+            .chain(back)
+            .collect()
+    }
+
+    /// Takes off the list those that are back. A slot that an admin has freed does not bring a machine back.
+    fn back(&mut self, fleet: &Fleet, now: Timestamp) -> Option<Message> {
+        let (holders, mut names, mut lines) = (fleet.holders(), Vec::new(), Vec::new());
+        let mut title = "Back";
+        self.missing.retain(|node, name| {
+            let said = match fleet.machines.get(node) {
+                _ if holders.contains_key(node.as_str()) => return true,
+                Some(machine) if machine.service() != IN_SERVICE => return true,
+                Some(machine) => format!("in service again; {}", machine.sentence()),
+                None => {
+                    title = "No longer overdue";
+                    "its slot is free again; it publishes nothing else".to_owned()
+                }
+            };
+            lines.push(format!("{name}: {said}"));
+            names.push(name.clone());
+            false
+        });
+        let subject = format!("{title}: {}", text::some(names.iter().map(String::as_str), 3));
+        (!names.is_empty()).then(|| Message::new("back", now, &subject, lines))
+    }
+}
+
+fn message(event: &str, troubles: &[&Trouble<'_>], now: Timestamp) -> Option<Message> {
+    let names = text::some(troubles.iter().map(|trouble| trouble.name), 3);
+    let subject = format!("{}: {names}", troubles.first()?.kind.title());
+    let lines = troubles.iter().flat_map(|trouble| {
+        let advice = trouble.advice.as_ref().map(|(when, command)| format!("  {when}: {command}"));
+        std::iter::once(format!("{}: {}", trouble.name, trouble.text)).chain(advice)
+    });
+    Some(Message::new(event, now, &subject, lines))
+}
+
+/// Why a dead man's switch should go off now; empty if it should not. An admin's own halt is no reason.
+#[must_use]
+pub fn alarm(fleet: &Fleet, now: Timestamp, unchecked_after: Option<Duration>) -> String {
+    let halt = |group: &str| fleet.groups.get(group)?.slots.halt.as_ref();
+    let urgent =
+        troubles(fleet, now, unchecked_after).into_iter().filter(|trouble| match trouble.kind {
+            Kind::NotBack | Kind::Unchecked => true,
+            Kind::Halted => !halt(trouble.id).is_some_and(is_deliberate),
+            Kind::Security | Kind::Stuck | Kind::NotHeard => false,
+        });
+    let lines = urgent
+        .take(50)
+        .map(|trouble| format!("{}: {}", trouble.kind.title(), text::line(trouble.name, 80)));
+    lines.collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,215 @@
+//! Metrics of one machine and of a fleet, in Prometheus's text format.
+
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write as _},
+};
+
+use jiff::Timestamp;
+
+use super::{
+    attention::is_deliberate,
+    overview::{Fleet, NOT_HEARD, UNKNOWN},
+    record::{NodeRecord, Report},
+};
+use crate::core::cycle::{
+    state::{DOWN, IN_SERVICE},
+    verdict::Word,
+};
+
+/// The names of all shipped alerts begin with this.
+pub const ALERT_PREFIX: &str = "Lockkeeper";
+
+/// The metrics of one machine.
+#[must_use]
+pub fn of_machine(record: &NodeRecord) -> String {
+    let Some(report) = &record.report else { return String::new() };
+    let says = |word: Word| {
+        report.verdict == word.code() || report.also.iter().any(|also| also.code == word.code())
+    };
+    let cycle = report.last_cycle.as_ref();
+    let mut out = Gauges::default();
+    out.each("build_info", "The agent's version.", [([("version", &*report.versions.agent)], 1)]);
+    out.each(
+        "verdict",
+        "The present verdict of rebootctl explain.",
+        [([("code", &*report.verdict)], 1)],
+    );
+    out.flag("in_service", "Whether the machine is in service.", record.service == IN_SERVICE);
+    out.one("staged_packages", "Packages that are ready to install.", report.staged.all);
+    out.one(
+        "staged_security_packages",
+        "Security updates that are ready to install.",
+        report.staged.security,
+    );
+    out.one("kept_back_packages", "Updates that will not be installed.", report.kept_back.all);
+    out.one(
+        "kept_back_security_packages",
+        "Security updates that will not be installed.",
+        report.kept_back.security,
+    );
+    out.flag("reboot_required", "Whether a reboot is pending.", !report.reboot.is_empty());
+    out.flag(
+        "reboot_unknown",
+        "Whether the need for a reboot cannot be told.",
+        says(Word::RebootUnknown),
+    );
+    out.flag("window_open", "Whether the schedule lets an update begin.", report.window_open);
+    let down = says(Word::LockStoreUnreachable) || says(Word::LockStoreUnusable);
+    out.flag("store_up", "Whether the lock store answered when last asked.", !down);
+    out.flag(
+        "config_in_force",
+        "Whether the configuration is in force.",
+        !says(Word::ConfigurationPending),
+    );
+    out.flag(
+        "last_cycle_rolled_back",
+        "Whether the last update was undone.",
+        cycle.is_some_and(|cycle| cycle.rolled_back),
+    );
+    out.one(
+        "cycle_duration_seconds",
+        "Median duration of the last cycles; 0 for none.",
+        report.pace.took.unwrap_or(0),
+    );
+    out.time("last_cycle", "End of the last cycle", cycle.map(|cycle| cycle.at));
+    out.time("last_check_success", "The last successful check", report.last_check);
+    out.time("window_next", "The next opening of a closed window", report.next_opening);
+    out.time(
+        "cycle_wanted",
+        "Since when an update or reboot waits",
+        report.wanted.as_ref().map(|wanted| wanted.since),
+    );
+    out.0
+}
+
+/// The metrics of a fleet; `None` when its store cannot be read.
+#[must_use]
+pub fn of_fleet(fleet: Option<&Fleet>, messages_fail: bool) -> String {
+    let mut out = Gauges::default();
+    out.flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
+    if let Some(fleet) = fleet {
+        out.flag("notify_failing", "Whether messages cannot be delivered.", messages_fail);
+        groups(&mut out, fleet);
+        machines(&mut out, fleet);
+    }
+    out.0
+}
+
+fn groups(out: &mut Gauges, fleet: &Fleet) {
+    let groups = || fleet.groups.iter().map(|(group, view)| (("group", group.as_str()), view));
+    out.each(
+        "group_slots",
+        "Slots of the group.",
+        groups().map(|(group, view)| ([group], view.slots.max)),
+    );
+    out.each(
+        "group_slots_held",
+        "Slots that are taken.",
+        groups().map(|(group, view)| ([group], view.slots.holders.len())),
+    );
+    out.each(
+        "group_waiting",
+        "Machines in the queue.",
+        groups().map(|(group, view)| ([group], view.queue.len())),
+    );
+    out.each(
+        "group_settling",
+        "Whether the group settles.",
+        groups().map(|(group, view)| ([group], u8::from(view.settling))),
+    );
+    let halts = groups().flat_map(|(group, view)| {
+        let deliberate = view.slots.halt.as_ref().map(is_deliberate);
+        [("admin", true), ("update", false)]
+            .map(|(cause, is)| ([group, ("cause", cause)], u8::from(deliberate == Some(is))))
+    });
+    out.each("group_halted", "Whether the group is halted.", halts);
+    let holders = || {
+        groups().flat_map(|(group, view)| {
+            view.slots.holders.iter().map(move |holder| {
+                ([group, ("name", &*holder.name), ("node", &*holder.node)], holder)
+            })
+        })
+    };
+    out.each(
+        "slot_since_timestamp_seconds",
+        "When the slot was taken.",
+        holders().map(|(labels, holder)| (labels, holder.since.as_second())),
+    );
+    out.each(
+        "slot_overdue",
+        "Whether the holder is overdue.",
+        holders().map(|(labels, holder)| (labels, u8::from(holder.overdue))),
+    );
+}
+
+fn machines(out: &mut Gauges, fleet: &Fleet) {
+    let all = || fleet.machines.values();
+    let states = [IN_SERVICE, "draining", DOWN, NOT_HEARD].map(|state| {
+        ([("state", state)], all().filter(|machine| machine.service() == state).count())
+    });
+    out.each("nodes", "Machines by service state.", states);
+    // Only known words become labels, so that no client can add series.
+    let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
+    let mut verdicts: BTreeMap<&str, usize> = codes.map(|code| (code, 0)).collect();
+    for (code, count) in fleet.verdicts() {
+        let code = if verdicts.contains_key(code) { code } else { UNKNOWN };
+        *verdicts.entry(code).or_default() += count;
+    }
+    out.each(
+        "nodes_by_verdict",
+        "Machines by verdict.",
+        verdicts.into_iter().map(|(code, count)| ([("code", code)], count)),
+    );
+    let count =
+        |is: fn(&Report) -> bool| all().filter(|machine| machine.report().is_some_and(is)).count();
+    out.one(
+        "nodes_reboot_required",
+        "Machines with a pending reboot.",
+        count(|report| !report.reboot.is_empty()),
+    );
+    let insecure = count(|report| report.staged.security > 0 || report.kept_back.security > 0);
+    out.one(
+        "nodes_security_pending",
+        "Machines with security updates staged or kept back.",
+        insecure,
+    );
+}
+
+#[derive(Default)]
+struct Gauges(String);
+
+impl Gauges {
+    fn each<'a, const N: usize, V: Display>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = ([(&'a str, &'a str); N], V)>,
+    ) {
+        let _ = writeln!(self.0, "# HELP lockkeeper_{name} {help}\n# TYPE lockkeeper_{name} gauge");
+        for (labels, value) in series {
+            let escaped =
+                |text: &str| text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+            let labels =
+                labels.map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).join(",");
+            let labels = if N == 0 { labels } else { format!("{{{labels}}}") };
+            let _ = writeln!(self.0, "lockkeeper_{name}{labels} {value}");
+        }
+    }
+
+    fn one(&mut self, name: &str, help: &str, value: impl Display) {
+        self.each(name, help, [([], value)]);
+    }
+
+    fn flag(&mut self, name: &str, help: &str, value: bool) {
+        self.one(name, help, u8::from(value));
+    }
+
+    fn time(&mut self, name: &str, help: &str, at: Option<Timestamp>) {
+        self.one(
+            &format!("{name}_timestamp_seconds"),
+            &format!("{help}; 0 for none."),
+            at.map_or(0, Timestamp::as_second),
+        );
+    }
+}

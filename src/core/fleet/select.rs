@@ -1,0 +1,99 @@
+//! Filters and sorts machines, in the same way for the page and for `rebootctl nodes`.
+
+use std::{cmp::Reverse, str::FromStr};
+
+use jiff::Timestamp;
+
+use super::overview::{Fleet, Machine};
+
+/// An order of machines. Equal ones are in the order of their names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Sort {
+    /// By host name; `web-2` comes before `web-10`.
+    #[default]
+    Name,
+    /// By the code of the verdict.
+    Verdict,
+    /// By group.
+    Group,
+    /// The most staged security updates first, then the most staged packages.
+    Staged,
+    /// The oldest successful check first.
+    Checked,
+    /// The longest wait first.
+    Waiting,
+}
+
+impl Sort {
+    /// Each order with its name.
+    pub const ALL: [(&str, Self); 6] = [
+        ("name", Self::Name),
+        ("verdict", Self::Verdict),
+        ("group", Self::Group),
+        ("staged", Self::Staged),
+        ("checked", Self::Checked),
+        ("waiting", Self::Waiting),
+    ];
+}
+
+impl FromStr for Sort {
+    type Err = String;
+
+    fn from_str(word: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find_map(|(name, sort)| (name == word).then_some(sort));
+        found.ok_or_else(|| {
+            format!("sort by one of: {}", Self::ALL.map(|(name, _)| name).join(", "))
+        })
+    }
+}
+
+/// Which machines, in which order. An empty text matches all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The code of a verdict.
+    pub verdict: String,
+    /// A group.
+    pub group: String,
+    /// A part of the host name, in any case.
+    pub name: String,
+    /// The order.
+    pub sort: Sort,
+}
+
+impl Selection {
+    /// The selected machines with their ids.
+    #[must_use]
+    pub fn of<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a String, &'a Machine)> {
+        let part = self.name.to_lowercase();
+        let matches = |machine: &Machine| {
+            (self.verdict.is_empty() || machine.verdict() == self.verdict)
+                // An old agent does not say which groups it is in, so it may be in this one.
+                && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
+                && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
+        };
+        let mut found: Vec<_> =
+            fleet.machines.iter().filter(|(_, machine)| matches(machine)).collect();
+        found.sort_by_cached_key(|&(_, machine)| natural(&machine.record.name));
+        match self.sort {
+            Sort::Name => {}
+            Sort::Verdict => found.sort_by_key(|&(_, machine)| machine.verdict()),
+            Sort::Group => found.sort_by_key(|&(_, machine)| machine.groups()),
+            Sort::Staged => found.sort_by_key(|(_, machine)| {
+                Reverse(machine.report().map(|report| (report.staged.security, report.staged.all)))
+            }),
+            Sort::Checked => found
+                .sort_by_key(|(_, machine)| machine.report().and_then(|report| report.last_check)),
+            Sort::Waiting => found.sort_by_key(|(_, machine)| {
+                let wanted = machine.report().and_then(|report| report.wanted.as_ref());
+                wanted.map_or(Timestamp::MAX, |wanted| wanted.since)
+            }),
+        }
+        found
+    }
+}
+
+/// A key that compares the first number in a name by its value.
+fn natural(name: &str) -> (&str, usize, &str) {
+    let (stem, rest) = name.split_at(name.find(|c: char| c.is_ascii_digit()).unwrap_or(name.len()));
+    (stem, rest.bytes().take_while(u8::is_ascii_digit).count(), rest)
+}
