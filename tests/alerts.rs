@@ -27,6 +27,8 @@ groups:
   - alert: DiskFull
     expr: vector(1)
     labels: {instance: db-1}
+  - alert: LockkeeperUpdateOverdue
+    expr: vector(1)
   - alert: NotYet
     expr: vector(1)
     for: 1h

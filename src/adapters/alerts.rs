@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::http::{self, Peer};
 use crate::{
     config::settings::Alerts,
-    core::{glob::any_matches, workloads::health::Evidence},
+    core::{fleet::metrics::ALERT_PREFIX, glob::any_matches, workloads::health::Evidence},
     observe::logging::chain,
 };
 
@@ -93,7 +93,9 @@ pub fn judge(text: &[u8], ignore: &[String]) -> Result<Evidence, String> {
     let counts = |alert: &&Alert| {
         // `pending` has not fired yet; what is neither nor is taken for a reason.
         !matches!(alert.state.as_str(), "pending" | "inactive")
-            && !any_matches(ignore, &alert.labels.alertname)
+            // Our own alerts say that updates are stuck, and must not keep them stuck.
+&& !alert.labels.alertname.starts_with(ALERT_PREFIX)
+&& !any_matches(ignore, &alert.labels.alertname)
     };
     let firing: Vec<&Alert> = data.alerts.iter().filter(counts).collect();
     let mut reasons: Vec<String> = firing.iter().take(NAMED).map(|alert| sentence(alert)).collect();
