@@ -13,7 +13,7 @@ PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
 DEB_SOURCES := Cargo.toml Cargo.lock $(wildcard *.md docs/* docs/man/* docs/design/*) \
-	$(shell find src units -type f) \
+	$(shell find src templates units -type f) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
 SUDO := $(if $(filter-out 0,$(shell id -u)),sudo)
@@ -89,6 +89,11 @@ bench: deps $(DEB)
 ## bench-lock: what the lock in etcd costs, beside the least that etcd can do
 bench-lock: deps
 	cargo bench --locked --bench lock
+
+## bench-page: what the hub's page costs for 10,000 machines, beside its limits
+.PHONY: bench-page
+bench-page: deps $(HUB_DEB)
+	benches/page --deb $(HUB_DEB)
 
 ## bench-packages: what a check and an update cost, beside apt-get and unattended-upgrade
 bench-packages: deps

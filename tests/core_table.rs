@@ -26,6 +26,8 @@ mod doctor;
 mod events;
 #[path = "core/expected.rs"]
 mod expected;
+#[path = "core/fleet/mod.rs"]
+mod fleet;
 #[path = "core/golden.rs"]
 mod golden;
 #[path = "core/patience.rs"]

@@ -121,6 +121,7 @@ fn record(name: &str, phase: &str) -> NodeRecord {
         text: String::new(),
         service: "in-service".to_owned(),
         instance: None,
+        report: None,
         address: None,
     }
 }

@@ -128,7 +128,8 @@ fn each_link_leads_to_a_page_and_a_section() {
                 if file.is_empty() { page.path.clone() } else { page.path.with_file_name(file) };
             let is_there = match fs::read_to_string(&path) {
                 Ok(text) => section.is_empty() || sections(&text).contains(section),
-                Err(_) => false,
+                // A picture is no text.
+                Err(_) => section.is_empty() && path.is_file(),
             };
             if !is_there {
                 wrong.push(format!("{}:{}: {} leads nowhere", page.name(), link.line, link.text));

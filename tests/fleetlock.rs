@@ -26,6 +26,8 @@ mod secrets;
 mod servers;
 #[path = "fleetlock/storm.rs"]
 mod storm;
+#[path = "fleetlock/view.rs"]
+mod view;
 #[path = "support/wait.rs"]
 mod wait;
 #[path = "fleetlock/wire.rs"]

@@ -28,6 +28,7 @@ pub mod mounts;
 pub mod neighbours;
 pub mod network;
 pub mod node;
+pub mod notify;
 pub mod package_manager;
 pub mod packages;
 pub mod pieces;

@@ -11,7 +11,7 @@ use std::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use crate::core::digest::hex;
+use crate::core::{digest::hex, fleet::record::Versions};
 
 /// lockkeeper's application id (made once with `systemd-id128 new`); part of every node id, so it
 /// must never change.
@@ -87,6 +87,18 @@ pub fn is_plain(word: &str) -> bool {
 /// Host name, as the kernel has it.
 pub fn name() -> Result<String, NodeError> {
     Ok(read(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
+}
+
+/// What this machine runs.
+#[must_use]
+pub fn versions() -> Versions {
+    let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let system = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    Versions {
+        agent: env!("CARGO_PKG_VERSION").to_owned(),
+        system: system.unwrap_or("Linux").trim_matches(['"', '\'']).to_owned(),
+        kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+    }
 }
 
 /// Number of a local user; `None` when `/etc/passwd` does not have it.

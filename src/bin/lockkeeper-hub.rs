@@ -5,12 +5,15 @@ use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 use anyhow::Context as _;
 use clap::Parser;
 use lockkeeper::{
-    adapters::lock::local::LocalStore,
+    adapters::{lock::local::LocalStore, node},
     config::{
         ConfigErrors, EXIT_CODE,
         hub::{self, Hub, Store},
     },
-    hub::{Handler, Limits, Rules, Secrets, Server, store},
+    hub::{
+        Handler, Limits, Rules, Secrets, Server, Viewer, store,
+        watch::{courier, start},
+    },
     observe::logging,
 };
 use sd_notify::NotifyState;
@@ -30,6 +33,9 @@ struct Args {
     /// Read the configuration and the files it names, say what is wrong, and end.
     #[arg(long)]
     check_config: bool,
+    /// Send a test message on every configured way, and end.
+    #[arg(long, conflicts_with = "check_config")]
+    notify_test: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -61,18 +67,39 @@ fn start_logging() -> Result<(), logging::LogError> {
 async fn run(args: &Args) -> anyhow::Result<()> {
     let hub = hub::load(&args.config)?;
     let secrets = Secrets::load(&hub)?;
+    let viewers = Secrets::of_viewers(&hub, &secrets)?;
+    if args.notify_test {
+        return notify_test(&hub).await;
+    }
     if args.check_config {
         eprintln!("{} is good", args.config.display());
         return Ok(());
     }
     warn_of_open_doors(&hub);
     let (publish, seen) = watch::channel(Arc::new(secrets));
-    let handler = Handler::new(explained(&hub, store(&hub)).await?, Rules::of(&hub));
+    let (publish_viewers, viewers) = watch::channel(Arc::new(viewers));
+    let store = explained(&hub, store(&hub)).await?;
+    let handler = Handler::new(store.clone(), Rules::of(&hub)).sending(hub.outbox());
     let server = Server::bind(hub.listen, handler, seen, Limits::default()).await;
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
+    start(&hub, &store);
+    if let Some(view) = &hub.view {
+        // Visitors must not use up the file descriptors that the lock needs.
+        let limits = Limits { connections: 128, ..Limits::default() };
+        let page =
+            Server::bind(view.listen, Viewer::new(store, hub.outbox()), viewers, limits).await;
+        let page = page.with_context(|| format!("cannot listen at {}", view.listen))?;
+        info!("serving the page at {}", page.address()?);
+        tokio::spawn(page.run(std::future::pending()));
+    }
     let (mut stop, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let reloads = tokio::spawn(reload(args.config.clone(), publish, signal(SignalKind::hangup())?));
+    let reloads = tokio::spawn(reload(
+        args.config.clone(),
+        hub,
+        [publish, publish_viewers],
+        signal(SignalKind::hangup())?,
+    ));
     info!("serving FleetLock at {}", server.address()?);
     notify(NotifyState::Ready);
     server
@@ -85,6 +112,15 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         })
         .await;
     reloads.abort();
+    Ok(())
+}
+
+async fn notify_test(hub: &Hub) -> anyhow::Result<()> {
+    let tested = courier(hub).test(&node::name()?).await.map_err(anyhow::Error::msg)?;
+    for one in &tested {
+        eprintln!("{one}");
+    }
+    anyhow::ensure!(tested.iter().all(|one| one.error.is_none()), "not every message was sent");
     Ok(())
 }
 
@@ -108,13 +144,21 @@ async fn explained<T>(hub: &Hub, opening: impl Future<Output = T>) -> T {
 /// Renewed certificates and tokens are taken at a SIGHUP; the rest needs a restart.
 async fn reload(
     config: PathBuf,
-    publish: watch::Sender<Arc<Secrets>>,
+    running: Hub,
+    [publish, publish_viewers]: [watch::Sender<Arc<Secrets>>; 2],
     mut hangup: tokio::signal::unix::Signal,
 ) {
     while hangup.recv().await.is_some() {
         let read = hub::load(&config).map_err(anyhow::Error::from);
-        match read.and_then(|hub| Ok(Secrets::load(&hub)?)) {
-            Ok(secrets) => {
+        let secrets = |hub: Hub| {
+            let lock = Secrets::load(&hub)?;
+            // The page stays on its address until a restart, and so keeps the protection that goes with it.
+            let view = running.view.clone();
+            Ok((Secrets::of_viewers(&Hub { view, ..hub }, &lock)?, lock))
+        };
+        match read.and_then(secrets) {
+            Ok((viewers, secrets)) => {
+                publish_viewers.send_replace(Arc::new(viewers));
                 publish.send_replace(Arc::new(secrets));
                 info!("certificates and tokens were read anew; new connections see them");
             }
@@ -131,6 +175,9 @@ fn warn_of_open_doors(hub: &Hub) {
             "whoever reaches {} may take slots: there is neither a token nor a client CA",
             hub.listen
         );
+    }
+    if hub.tls.is_none() && hub.view.as_ref().is_some_and(|view| !view.listen.ip().is_loopback()) {
+        warn!("viewers' tokens are sent in the clear: there is no [tls]");
     }
     if hub.token_file.is_some() && hub.tls.is_none() && !hub.listen.ip().is_loopback() {
         warn!("tokens are sent in the clear: there is no [tls]");

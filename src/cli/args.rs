@@ -5,7 +5,11 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Parser, Subcommand, ValueEnum};
 
 use super::{
-    channel::args::ChannelArgs, config::ConfigArgs, image_slots::SlotsArgs, windows::WindowsArgs,
+    channel::args::ChannelArgs,
+    config::ConfigArgs,
+    fleet_args::{Listing, Until},
+    image_slots::SlotsArgs,
+    windows::WindowsArgs,
 };
 use crate::config::duration;
 
@@ -221,12 +225,35 @@ pub enum Command {
     },
     /// All nodes of the fleet and what each does.
     Nodes {
+        /// Which machines, and how.
+        #[command(flatten)]
+        listing: Listing,
         /// Print JSON.
         #[arg(long)]
         json: bool,
         /// Which lock.
         #[command(flatten)]
         target: Target,
+    },
+    /// Forecast which machines will be out of service when.
+    Forecast {
+        /// How far to look ahead: a duration ("3d") or a time ("2027-01-08 18:00").
+        #[arg(long, value_name = "WHEN", default_value = "24h")]
+        until: Until,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        /// Which lock.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Print this machine's metrics for Prometheus.
+    Metrics,
+    /// Test the configured webhook, mail and ping. Exits with 1 if one of them fails.
+    Notify {
+        /// Send a test message now.
+        #[arg(long, required = true)]
+        test: bool,
     },
     /// Remove this machine from its fleet: stop the agent, give back its slot and its place in the queue, and
     /// delete its record. Starting the agent joins again. Exits with 1, and keeps the slot, if an update is

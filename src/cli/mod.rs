@@ -6,6 +6,8 @@ pub mod channel;
 mod commands;
 pub mod config;
 pub mod error;
+pub mod fleet;
+pub mod fleet_args;
 pub mod image_slots;
 mod output;
 pub mod plans;

@@ -9,7 +9,8 @@ pub(super) fn print(text: &str) -> Result<u8, CliError> {
     write(&times::local(text))
 }
 
-fn write(text: &str) -> Result<u8, CliError> {
+/// Prints text as it is.
+pub(super) fn write(text: &str) -> Result<u8, CliError> {
     io::stdout().write_all(text.as_bytes())?;
     Ok(0)
 }

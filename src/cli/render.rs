@@ -1,11 +1,10 @@
 //! Documents as text for people: pure.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::fmt::Write;
 
 use jiff::Timestamp;
 
 use crate::{
-    adapters::lock::NodeRecord,
     core::{
         cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
         doctor::{Finding, Severity},
@@ -291,19 +290,6 @@ pub fn bar(progress: &Progress) -> String {
     let bar = format!("[{}{}]", "#".repeat(full), "-".repeat(20 - full));
     let line = format!("{bar} {percent:>3} %  {doing}: {step}");
     line.chars().filter(|letter| !letter.is_control()).take(79).collect()
-}
-
-/// `nodes`.
-#[must_use]
-pub fn nodes(nodes: &BTreeMap<String, NodeRecord>, silent: &BTreeMap<String, u64>) -> String {
-    let rows = nodes.iter().map(|(id, record)| {
-        let why = match silent.get(id) {
-            Some(secs) => format!("not heard for {} min; before: {}", secs / 60, record.text),
-            None => record.text.clone(),
-        };
-        [id.as_str(), &record.name, &record.service, &record.phase, &why].map(str::to_owned)
-    });
-    table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
 }
 
 /// `doctor`: each finding, and under it what mends it.

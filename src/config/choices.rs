@@ -175,6 +175,32 @@ choices! {
         Zfs = "zfs",
     }
 
+    /// What a webhook's body looks like.
+    WebhookFormat, "format of a webhook": {
+        /// lockkeeper's own document. The default.
+        Json = "json",
+        /// For Slack.
+        Slack = "slack",
+        /// For Mattermost.
+        Mattermost = "mattermost",
+        /// For a workflow in Teams.
+        Teams = "teams",
+        /// For Discord.
+        Discord = "discord",
+        /// For ntfy.
+        Ntfy = "ntfy",
+    }
+
+    /// How often a digest is sent.
+    Digest, "interval of the digest": {
+        /// Every day. The default.
+        Daily = "daily",
+        /// On Mondays.
+        Weekly = "weekly",
+        /// Never.
+        Off = "off",
+    }
+
     /// What becomes of a stopped container that its engine has started again.
     Resurrected, "answer to resurrected containers": {
         /// The journal says so. The default.

@@ -13,7 +13,9 @@ use toml::de::{DeTable, DeValue};
 use super::{
     address,
     error::{ConfigError, ConfigErrors, Kind},
+    keys::{Fragment, Merged, known_keys},
     layers,
+    notify::Notify,
     origin::Located,
     reader::{self, Node, Reader},
     suggest,
@@ -60,6 +62,29 @@ pub struct Hub {
     pub token_file: Option<PathBuf>,
     /// `[tls]`: without it, the hub speaks plain HTTP.
     pub tls: Option<Tls>,
+    /// `expected`: a client that does not say how long it needs is overdue after this (default 1h; 0s: never).
+    pub expected: Duration,
+    /// `[view]`: without it, there is no page.
+    pub view: Option<View>,
+    /// `[notify]`
+    pub notify: Notify,
+}
+
+impl Hub {
+    /// Where its outbox is with the embedded store; `None` if it sends no messages.
+    #[must_use]
+    pub fn outbox(&self) -> Option<PathBuf> {
+        (!self.notify.ways().is_empty()).then(|| self.embedded_path.with_extension("outbox.json"))
+    }
+}
+
+/// `[view]`: the page and the fleet's metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// `listen`
+    pub listen: SocketAddr,
+    /// `token_file`: viewers' tokens; required unless `listen` is a loopback address.
+    pub token_file: Option<PathBuf>,
 }
 
 /// `[tls]`
@@ -73,7 +98,7 @@ pub struct Tls {
     pub client_ca_file: Option<PathBuf>,
 }
 
-/// Every key there is; below `groups` stand names of groups.
+/// Every key except those of `[notify]`; below `groups` stand names of groups.
 pub const KEYS: &[&str] = &[
     "listen",
     "store",
@@ -94,11 +119,22 @@ pub const KEYS: &[&str] = &[
     "tls.cert_file",
     "tls.key_file",
     "tls.client_ca_file",
+    "expected",
+    "view.listen",
+    "view.token_file",
 ];
+
+fn keys() -> impl Iterator<Item = &'static str> {
+    KEYS.iter().copied().chain(known_keys().filter(|key| key.starts_with("notify.")))
+}
 
 /// What the file says.
 #[derive(Default)]
 struct Said {
+    notify: Fragment,
+    expected: Option<Located<Duration>>,
+    view_listen: Option<Located<SocketAddr>>,
+    view_token_file: Option<Located<PathBuf>>,
     listen: Option<Located<SocketAddr>>,
     store: Option<Located<Store>>,
     ticket_ttl: Option<Located<Duration>>,
@@ -152,12 +188,12 @@ fn walk(reader: &mut Reader<'_>, said: &mut Said, table: &DeTable<'_>, prefix: &
             "" => name.get_ref().to_string(),
             _ => format!("{prefix}.{}", name.get_ref()),
         };
-        let section = KEYS.iter().any(|key| key.starts_with(&format!("{path}.")));
+        let section = keys().any(|key| key.starts_with(&format!("{path}.")));
         if said.set(reader, &path, node) {
         } else if !section {
-            let known = suggest::nearest(&path, KEYS.iter().copied());
+            let known = suggest::nearest(&path, keys());
             let help = known.map_or_else(
-                || format!("known here: {}", suggest::listed(KEYS.iter().copied())),
+                || format!("known here: {}", suggest::listed(keys())),
                 |known| format!("did you mean \"{known}\"?"),
             );
             reader.unknown(name, &path, help);
@@ -201,7 +237,12 @@ impl Said {
             "tls.cert_file" => self.cert_file = reader.located(path, node, file),
             "tls.key_file" => self.key_file = reader.located(path, node, file),
             "tls.client_ca_file" => self.client_ca_file = reader.located(path, node, file),
-            _ => return false,
+            "expected" => {
+                self.expected = reader.located(path, node, between(Duration::ZERO, 7 * DAY));
+            }
+            "view.listen" => self.view_listen = reader.located(path, node, listen),
+            "view.token_file" => self.view_token_file = reader.located(path, node, file),
+            _ => return path.starts_with("notify.") && self.notify.set(reader, path, node),
         }
         true
     }
@@ -230,8 +271,27 @@ impl Said {
             problem: "is for store = \"embedded\"".to_owned(),
             help: Some("in etcd, use rebootctl set-max".to_owned()),
         });
+        let open = self
+            .view_listen
+            .as_ref()
+            .filter(|listen| !listen.value.ip().is_loopback() && self.view_token_file.is_none());
+        let open = open.map(|listen| ConfigError {
+            file: file.clone(),
+            place: listen.origin.place().cloned(),
+            key: "view.listen".to_owned(),
+            kind: Kind::Conflict,
+            problem: "would show the whole network which machines lack updates".to_owned(),
+            help: Some("set view.token_file, or listen on 127.0.0.1 behind a proxy".to_owned()),
+        });
         [
             groups,
+            open,
+            needs(
+                "view.token_file",
+                &self.view_token_file,
+                "view.listen",
+                self.view_listen.is_some(),
+            ),
             needs("etcd.cert_file", &self.etcd_cert_file, "etcd.key_file", etcd_key),
             needs("etcd.key_file", &self.etcd_key_file, "etcd.cert_file", etcd_cert),
             needs("tls.cert_file", &self.cert_file, "tls.key_file", key),
@@ -250,7 +310,13 @@ impl Said {
             key_file: key.value,
             client_ca_file: self.client_ca_file.map(|file| file.value),
         });
+        let mut shared = Merged::built_in();
+        shared.overlay(self.notify, &mut Vec::new());
+        let token_file = self.view_token_file.map(|file| file.value);
         Hub {
+            notify: shared.notify(),
+            view: self.view_listen.map(|listen| View { listen: listen.value, token_file }),
+            expected: or(self.expected, secs(3600)),
             listen: or(self.listen, SocketAddr::from(([127, 0, 0, 1], 3333))),
             store: or(self.store, Store::Etcd),
             ticket_ttl: or(self.ticket_ttl, secs(11 * 60)),

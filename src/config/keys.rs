@@ -3,13 +3,15 @@
 
 use std::{fmt, path::PathBuf, time::Duration};
 
+use jiff::civil::Time;
 use semver::VersionReq;
 use serde_json::Value;
 
 use super::{
     address,
+    choices::{Digest, WebhookFormat},
     entries::{FreezeEntry, WindowEntry},
-    image_slots,
+    image_slots, notify,
     origin::{Located, Origin, Place},
     probes::ProbeEntry,
     rate::Rate,
@@ -142,6 +144,19 @@ keys! {
     "fleet_lock.key_file", fleet_lock_key_file: Option<PathBuf> = None, value::file;
     "fleet_lock.interval", fleet_lock_interval: Duration = secs(30), between(secs(1), secs(600));
     "fleet_lock.timeout", fleet_lock_timeout: Duration = secs(60), between(secs(1), secs(1800));
+    "notify.webhook_url_file", notify_webhook_url_file: Option<PathBuf> = None, value::file;
+    "notify.webhook_format", notify_webhook_format: WebhookFormat = WebhookFormat::Json, value::choice;
+    "notify.webhook_template_file", notify_webhook_template_file: Option<PathBuf> = None, value::file;
+    "notify.webhook_token_file", notify_webhook_token_file: Option<PathBuf> = None, value::file;
+    "notify.ping_url_file", notify_ping_url_file: Option<PathBuf> = None, value::file;
+    "notify.ca_file", notify_ca_file: Option<PathBuf> = None, value::file;
+    "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), texts(notify::address);
+    "notify.mail_from", notify_mail_from: String = String::new(), notify::sender;
+    "notify.page_url", notify_page_url: String = String::new(), address::base_url;
+    "notify.unchecked_after", notify_unchecked_after: Duration = 2 * DAY, between(Duration::ZERO, 365 * DAY);
+    "notify.digest", notify_digest: Digest = Digest::Daily, value::choice;
+    "notify.digest_at", notify_digest_at: Time = jiff::civil::time(8, 0, 0, 0), notify::time;
+    "notify.digest_always", notify_digest_always: bool = false, value::flag;
     "blockers.users", blockers_users: Users = Users::Warn, value::choice;
     "blockers.notice", blockers_notice: Duration = secs(60), between(Duration::ZERO, HOUR);
     "blockers.units", blockers_units: Vec<String> =

@@ -19,6 +19,7 @@ pub mod hub;
 mod image_slots;
 mod keys;
 mod layers;
+pub mod notify;
 mod origin;
 pub mod probes;
 pub mod rate;

@@ -10,7 +10,7 @@ pub use super::choices::{
     ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, OnOverdue,
     Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
 };
-use super::{probes::Probe, rate::Rate};
+use super::{notify::Notify, probes::Probe, rate::Rate};
 use crate::core::{
     digest::hex,
     fleet::missed::Rules,
@@ -41,6 +41,8 @@ pub struct Settings {
     pub fleet: Rules,
     /// `[fleet_lock]`
     pub fleet_lock: FleetLock,
+    /// `[notify]`
+    pub notify: Notify,
     /// `[blockers]`
     pub blockers: Blockers,
     /// `[drain]`

@@ -10,11 +10,14 @@ use semver::VersionReq;
 use url::Url;
 
 use super::{
-    address, duration,
+    address,
+    choices::Digest,
+    duration,
     entries::{FreezeEntry, WindowEntry},
     error::{ConfigError, Kind},
     image_slots,
     keys::Merged,
+    notify::Notify,
     origin::{Located, Place},
     probes::ProbeEntry,
     settings::{
@@ -24,7 +27,13 @@ use super::{
     },
     value::limit_of,
 };
-use crate::core::{fleet::missed::Rules, window::Schedule};
+use crate::core::{
+    fleet::{
+        messages::{digest::Rhythm, outbox::Wishes},
+        missed::Rules,
+    },
+    window::Schedule,
+};
 
 /// Every pair of values that does not go together. `files` are the layers, the weakest first.
 pub(super) fn check(merged: &Merged, files: &[&Path]) -> Vec<ConfigError> {
@@ -278,9 +287,35 @@ fn conflict(
 }
 
 impl Merged {
+    /// `[notify]`, which the hub has too.
+    pub(super) fn notify(&self) -> Notify {
+        let rhythm = Rhythm {
+            weekly: self.notify_digest.value == Digest::Weekly,
+            at: self.notify_digest_at.value,
+            always: self.notify_digest_always.value,
+        };
+        Notify {
+            webhook_url_file: self.notify_webhook_url_file.value.clone(),
+            webhook_template_file: self.notify_webhook_template_file.value.clone(),
+            webhook_token_file: self.notify_webhook_token_file.value.clone(),
+            ping_url_file: self.notify_ping_url_file.value.clone(),
+            ca_file: self.notify_ca_file.value.clone(),
+            mail_to: self.notify_mail_to.value.clone(),
+            page_url: self.notify_page_url.value.clone(),
+            webhook_format: self.notify_webhook_format.value,
+            mail_from: Some(self.notify_mail_from.value.clone()).filter(|from| !from.is_empty()),
+            wishes: Wishes {
+                unchecked_after: Some(self.notify_unchecked_after.value)
+                    .filter(|time| !time.is_zero()),
+                digest: (self.notify_digest.value != Digest::Off).then_some(rhythm),
+            },
+        }
+    }
+
     /// What the program relies on. Total: every value was checked when it was read.
     pub(super) fn into_settings(self) -> Settings {
         Settings {
+            notify: self.notify(),
             strategy: self.strategy.value,
             check: Check {
                 first: self.check_first.value,

@@ -15,9 +15,10 @@ use super::{
     disk::{self, Disk},
     error::AgentError,
     input::{Input, now},
-    last_good,
+    last_good, messages,
     paths::Paths,
     publisher::Publisher,
+    reporter::Reporter,
     run_effect::Runner,
     service::serve,
     snapshot::Snapshot,
@@ -63,7 +64,7 @@ use crate::{
 /// Between two looks at a fleet's lock store while nothing is queued.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Between two looks at the machine's time zone, which nobody tells of.
+/// Between two looks at the machine's time zone and host name, which nobody tells of.
 const ZONE_LOOKS: Duration = Duration::from_secs(5);
 
 /// A slot that is not needed is given back within this, or later.
@@ -86,6 +87,7 @@ pub struct Agent {
     halts: Halts,
     runner: Runner,
     publisher: Publisher,
+    reporter: Reporter,
     stale: Report,
     images: pull::Report,
     release: followed::Report,
@@ -139,7 +141,9 @@ impl Agent {
         let (snapshots, seen) =
             watch::channel(Snapshot::of(&resumed.state, &policy, &settings, now, None, &store));
         let disk = Disk::new(state_path(&paths));
+        let outbox = paths.state_dir.join(messages::FILE);
         let mut agent = Self {
+            reporter: Reporter::new(&paths.state_dir),
             paths,
             bus: bus.clone(),
             settings,
@@ -164,7 +168,7 @@ impl Agent {
             sender: sender.clone(),
         };
         agent.settle(resumed, now)?;
-        serve(&bus, seen, sender).await?;
+        serve(&bus, seen, sender, outbox).await?;
         Ok(agent)
     }
 
@@ -225,6 +229,7 @@ impl Agent {
                 },
                 () = tokio::time::sleep(wake) => self.take(Event::Tick).map(drop)?,
                 _ = zone_looks.tick() => {
+                    self.follow_host_name();
                     let found = last_good::zone_mark(&root);
                     if found != zone {
                         info!("the time zone has changed");
@@ -287,13 +292,14 @@ impl Agent {
 
     fn publish(&mut self, old: &State, now: Now) {
         let problem = self.config_problem.as_deref();
-        let snapshot =
+        let mut snapshot =
             Snapshot::of(&self.state, &self.policy, &self.settings, now, problem, &self.store)
                 .with_stale(&self.stale)
                 .with_images(&self.images)
                 .with_release(&self.release)
                 .with_notes(self.disk.problem().into_iter().chain(&self.notes))
                 .with_progress(self.progress.clone());
+        snapshot.record = self.reporter.record(&snapshot, &self.policy, &self.settings, now);
         let before = self.snapshots.borrow().explanation.verdict.clone();
         let verdict = &snapshot.explanation.verdict;
         if old.phase.word() != self.state.phase.word() {
@@ -308,9 +314,22 @@ impl Agent {
                 warn!("{}: {}", also.code, also.text);
             }
         }
-        self.publisher.set(&self.store, snapshot.record());
+        self.publisher.set(&self.store, snapshot.record.clone());
         notify(NotifyState::Status(&format!("{}: {}", self.state.phase.word(), verdict.text)));
         self.snapshots.send_replace(snapshot);
+    }
+
+    /// Takes a changed host name, but not during a cycle: a machine knows its own halt by its name.
+    fn follow_host_name(&mut self) {
+        if let Ok(name) = node::name()
+            && name != self.policy.name
+            && self.state.phase.held().is_none()
+        {
+            info!("the host name is now {name}");
+            self.runner.rename(name.clone());
+            self.policy.name = name;
+            self.publish(&self.state.clone(), now());
+        }
     }
 
     /// Looks at a fleet's store now and then, so that trouble is known before the slot is needed.

@@ -71,7 +71,9 @@ impl Publisher {
 
     /// Waits until what was last set is published.
     pub async fn flushed(&self) {
-        let number = self.wanted.borrow().as_ref().map_or(0, |item| item.number);
+        // At a FleetLock server the record is only for people: no cycle waits for it.
+        let awaited = |item: &&Item| !matches!(*item.store, SlotStore::FleetLock(_));
+        let number = self.wanted.borrow().as_ref().filter(awaited).map_or(0, |item| item.number);
         let mut written = self.written.clone();
         // An error means that the task is gone, which only happens when the agent ends.
         let _ = written.wait_for(|done| done.number >= number).await;

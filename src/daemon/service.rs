@@ -1,6 +1,6 @@
 //! The D-Bus side of the agent.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::debug;
@@ -8,15 +8,14 @@ use zbus::{Connection, fdo, message::Header, object_server::SignalEmitter};
 
 use super::{
     accept, command,
-    heard::Heard,
     input::{Input, now},
-    missed,
+    messages, missed,
     snapshot::Snapshot,
 };
 use crate::{
     adapters::{
         lock::{NodeRecord, SlotStore, StoreError},
-        node,
+        node, notify,
     },
     core::{
         cycle::{
@@ -24,6 +23,7 @@ use crate::{
             event::{Ask, Event},
             progress::Progress,
         },
+        fleet::metrics,
         lock::change::Change,
         packages::{
             denied::{Denials, Lift},
@@ -46,9 +46,10 @@ pub(super) async fn serve(
     bus: &Connection,
     snapshots: watch::Receiver<Snapshot>,
     inputs: UnboundedSender<Input>,
+    outbox: PathBuf,
 ) -> zbus::Result<()> {
-    let heard = Heard::begin(snapshots.clone());
-    let status = StatusInterface::new(snapshots.clone(), inputs.clone(), heard);
+    tokio::spawn(messages::send(outbox.clone(), snapshots.clone()));
+    let status = StatusInterface::new(snapshots.clone(), inputs.clone(), outbox);
     let control = ControlInterface::new(snapshots.clone(), inputs.clone());
     bus.object_server().at(AGENT_PATH, status).await?;
     bus.object_server().at(AGENT_PATH, control).await?;
@@ -63,16 +64,16 @@ pub(super) async fn serve(
 pub struct StatusInterface {
     snapshots: watch::Receiver<Snapshot>,
     inputs: UnboundedSender<Input>,
-    heard: Heard,
+    outbox: PathBuf,
 }
 
 impl StatusInterface {
     pub fn new(
         snapshots: watch::Receiver<Snapshot>,
         inputs: UnboundedSender<Input>,
-        heard: Heard,
+        outbox: PathBuf,
     ) -> Self {
-        Self { snapshots, inputs, heard }
+        Self { snapshots, inputs, outbox }
     }
 
     /// Lets the driver see the store as it is now, and waits until it has.
@@ -125,9 +126,26 @@ impl StatusInterface {
 
     async fn silent(&self) -> fdo::Result<String> {
         let store = self.snapshots.borrow().store.clone();
-        let (nodes, alive) =
-            tokio::try_join!(store.nodes(), store.alive()).map_err(|error| store_failed(&error))?;
-        json(&self.heard.silent(nodes.keys(), &alive, now().mono).await)
+        let fleet = store.fleet().await.map_err(|error| store_failed(&error))?;
+        let silent =
+            fleet.machines.iter().filter_map(|(node, machine)| Some((node, machine.silent_secs?)));
+        json(&silent.collect::<BTreeMap<_, _>>())
+    }
+
+    async fn fleet(&self) -> fdo::Result<String> {
+        let store = self.snapshots.borrow().store.clone();
+        json(&store.fleet().await.map_err(|error| store_failed(&error))?)
+    }
+
+    fn metrics(&self) -> String {
+        metrics::of_machine(&self.snapshots.borrow().record)
+    }
+
+    async fn message_problems(&self) -> fdo::Result<String> {
+        let store = self.snapshots.borrow().store.clone();
+        let sends = !self.snapshots.borrow().notify.ways().is_empty();
+        let problems = notify::problems(&store, sends.then_some(self.outbox.as_path())).await;
+        json(&problems.map_err(|error| store_failed(&error))?)
     }
 
     async fn details(&self, #[zbus(connection)] bus: &Connection) -> fdo::Result<String> {
@@ -283,6 +301,11 @@ impl ControlInterface {
     ) -> fdo::Result<String> {
         self.wish(Event::Command(News::Ended(command::caller(bus, &header)?))).await?;
         self.turn(bus, header)
+    }
+
+    async fn notify_test(&self) -> fdo::Result<String> {
+        let snapshot = self.snapshots.borrow().clone();
+        json(&messages::courier(&snapshot).test(&snapshot.name).await.map_err(failed)?)
     }
 
     async fn cancel(&self) -> fdo::Result<()> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     adapters::lock::{NodeRecord, SlotStore},
-    config::settings::Settings,
+    config::{notify::Notify, settings::Settings},
     core::{
         channel::followed,
         container_images::pull,
@@ -46,8 +46,10 @@ pub struct Snapshot {
     pub node: String,
     /// Host name.
     pub name: String,
-    /// Where load balancers reach this node, if the admin says so.
-    pub address: Option<String>,
+    /// What the fleet is told; filled in by the driver.
+    pub record: NodeRecord,
+    /// Which messages are sent, and where to.
+    pub notify: Notify,
     /// What becomes of machines that are not heard.
     pub fleet: Rules,
     /// Why a changed configuration is not in force.
@@ -82,7 +84,8 @@ impl Snapshot {
             lock_groups: settings.lock_groups(),
             node: policy.node.clone(),
             name: policy.name.clone(),
-            address: settings.balancer.address.clone(),
+            record: NodeRecord::default(),
+            notify: settings.notify.clone(),
             fleet: settings.fleet,
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
@@ -124,18 +127,6 @@ impl Snapshot {
         Self { progress, ..self }
     }
 
-    /// What the fleet is told.
-    pub fn record(&self) -> NodeRecord {
-        NodeRecord {
-            name: self.name.clone(),
-            phase: self.state.phase.word().to_owned(),
-            text: self.explanation.verdict.text.clone(),
-            service: self.state.phase.service().to_owned(),
-            instance: None,
-            address: self.address.clone(),
-        }
-    }
-
     /// No check or staging is under way.
     pub fn supply_idle(&self) -> bool {
         self.state.supply.task == SupplyTask::Idle
@@ -153,7 +144,7 @@ impl Snapshot {
     }
 
     /// With the update that was refused, while it is not staged again.
-    fn kept_back(&self) -> Vec<KeptBack> {
+    pub fn kept_back(&self) -> Vec<KeptBack> {
         let refused = self.state.refused.iter().filter(|_| self.state.staged.is_none());
         let refused = refused.flat_map(|refused| refused.packages.iter());
         self.state.supply.kept_back.iter().chain(refused).cloned().collect()

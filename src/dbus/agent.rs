@@ -242,6 +242,15 @@ pub trait Status {
     fn nodes(&self) -> zbus::Result<String>;
     /// The nodes that are not heard, each with for how many seconds at least, as JSON.
     fn silent(&self) -> zbus::Result<String>;
+
+    /// All machines and groups: a [`Fleet`](crate::core::fleet::overview::Fleet) as JSON.
+    fn fleet(&self) -> zbus::Result<String>;
+
+    /// This machine's metrics, in Prometheus's text format.
+    fn metrics(&self) -> zbus::Result<String>;
+
+    /// Why messages do not arrive, whoever sends them: a JSON list of sentences.
+    fn message_problems(&self) -> zbus::Result<String>;
     /// What happened to a group (empty: the first of this node's), the oldest first: a JSON list of
     /// [`Entry`](crate::core::lock::history::Entry).
     fn history(&self, group: &str) -> zbus::Result<String>;
@@ -279,6 +288,9 @@ pub trait Control {
     fn end_turn(&self) -> zbus::Result<String>;
     /// Forgets an asked-for reboot.
     fn cancel(&self) -> zbus::Result<()>;
+
+    /// Sends a test message on every way: a JSON list of [`Tested`](crate::adapters::notify::Tested).
+    fn notify_test(&self) -> zbus::Result<String>;
     /// Lets what failed here be tried again, and checks: a version, the first digits of a plan or an image,
     /// or an image's name. Answers with a [`Lift`](crate::core::packages::denied::Lift) as JSON.
     fn allow(&self, name: &str) -> zbus::Result<String>;

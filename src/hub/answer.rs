@@ -26,6 +26,8 @@ pub(super) enum Answer {
     Ok,
     /// A group, as it is now.
     Group(Box<GroupAnswer>),
+    /// Another document.
+    Json(Bytes),
     /// Not done.
     Problem(Box<Trouble>),
 }
@@ -40,6 +42,11 @@ pub(super) struct Trouble {
 }
 
 impl Answer {
+    /// A document.
+    pub(super) fn json(document: &impl serde::Serialize) -> Self {
+        Self::Json(serde_json::to_vec(document).unwrap_or_default().into())
+    }
+
     /// A refusal.
     pub(super) fn problem(status: StatusCode, kind: &str, value: impl Into<String>) -> Self {
         let problem = Problem { kind: kind.to_owned(), value: value.into(), view: None };
@@ -89,7 +96,7 @@ impl Answer {
     pub(super) fn kind(&self) -> &str {
         match self {
             Self::Granted(_) => "granted",
-            Self::Ok => "ok",
+            Self::Ok | Self::Json(_) => "ok",
             Self::Group(_) => "group",
             Self::Problem(trouble) => &trouble.problem.kind,
         }
@@ -99,6 +106,7 @@ impl Answer {
     pub(super) fn into_response(self) -> Response<Full<Bytes>> {
         let (status, body) = match &self {
             Self::Granted(_) | Self::Ok => (StatusCode::OK, Bytes::new()),
+            Self::Json(text) => (StatusCode::OK, text.clone()),
             Self::Group(group) => {
                 (StatusCode::OK, Bytes::from(serde_json::to_vec(group).unwrap_or_default()))
             }
@@ -117,7 +125,7 @@ impl Answer {
                 headers.insert(TOKEN_HEADER, HeaderValue::from(token));
             }
             Self::Ok => {}
-            Self::Group(_) => {
+            Self::Group(_) | Self::Json(_) => {
                 headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
             }
             Self::Problem(trouble) => {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
@@ -35,7 +36,9 @@ pub(super) struct Client {
 #[derive(Debug)]
 pub struct Handler {
     pub(super) store: SlotStore,
-    rules: Rules,
+    pub(super) rules: Rules,
+    /// The hub's outbox, if it sends messages.
+    pub(super) outbox: Option<PathBuf>,
     /// Clients with a request under way. What one client asks is done in turn: a late lock after an
     /// unlock would take a slot that nobody gives back.
     turns: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
@@ -46,7 +49,13 @@ impl Handler {
     /// A handler over `store`.
     #[must_use]
     pub fn new(store: SlotStore, rules: Rules) -> Self {
-        Self { store, rules, turns: Mutex::default(), rhythms: Mutex::default() }
+        Self { store, rules, turns: Mutex::default(), rhythms: Mutex::default(), outbox: None }
+    }
+
+    /// The same for a hub that sends messages, if it has an `outbox`.
+    #[must_use]
+    pub fn sending(self, outbox: Option<PathBuf>) -> Self {
+        Self { outbox, ..self }
     }
 
     /// `pre-reboot`

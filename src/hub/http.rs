@@ -18,8 +18,8 @@ use super::{
     secrets::Secrets,
 };
 use crate::adapters::lock::fleetlock::wire::{
-    GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, NAME_HEADER, NONCE_HEADER, PRE_REBOOT,
-    STEADY_STATE,
+    FLEET, GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, MESSAGES, NAME_HEADER, NODE,
+    NONCE_HEADER, PRE_REBOOT, STEADY_STATE,
 };
 
 /// Bytes of a body, at most. A request has about a hundred.
@@ -56,6 +56,11 @@ async fn answer(
         PRE_REBOOT => Verb::Lock,
         STEADY_STATE => Verb::Unlock,
         GROUP => Verb::Group,
+        NODE | FLEET | MESSAGES => {
+            return records(&handler, secrets, patience, request)
+                .await
+                .unwrap_or_else(|refusal| refusal);
+        }
         "/healthz" if [Method::GET, Method::HEAD].contains(request.method()) => {
             return handler.health().await;
         }
@@ -83,13 +88,29 @@ async fn answer(
     })
 }
 
-/// The client of a request that is as it should be, and all that it asks.
-async fn read(
+/// The requests that are not about a slot.
+async fn records(
+    handler: &Handler,
     secrets: &Secrets,
     patience: Duration,
     request: Request<Incoming>,
-) -> Result<(Client, GroupRequest), Answer> {
-    let bad = |kind, value: String| Answer::problem(StatusCode::BAD_REQUEST, kind, value);
+) -> Result<Answer, Answer> {
+    admit(secrets, &request)?;
+    let (head, rest) = request.into_parts();
+    let body = body(patience, rest).await?;
+    Ok(match head.uri.path() {
+        NODE => handler.node(&body).await,
+        FLEET => handler.fleet(secrets.knows_clients()).await,
+        _ => handler.messages().await,
+    })
+}
+
+fn bad(kind: &str, value: String) -> Answer {
+    Answer::problem(StatusCode::BAD_REQUEST, kind, value)
+}
+
+/// Checks method, token and header.
+fn admit(secrets: &Secrets, request: &Request<Incoming>) -> Result<(), Answer> {
     if request.method() != Method::POST {
         return Err(Answer::method("POST"));
     }
@@ -105,6 +126,16 @@ async fn read(
             format!("this is no FleetLock request: header {HEADER}: {HEADER_VALUE} is missing");
         return Err(bad("missing_header", value));
     }
+    Ok(())
+}
+
+/// The client of a request that is as it should be, and all that it asks.
+async fn read(
+    secrets: &Secrets,
+    patience: Duration,
+    request: Request<Incoming>,
+) -> Result<(Client, GroupRequest), Answer> {
+    admit(secrets, &request)?;
     let more = |name: &str| {
         let value = request.headers().get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or_default().chars().take(LONGEST_ID).collect::<String>()

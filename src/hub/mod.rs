@@ -12,14 +12,18 @@ mod answer;
 mod group;
 mod handler;
 mod http;
+mod records;
 mod rhythm;
 pub mod rules;
 mod secrets;
 mod server;
+mod view;
+pub mod watch;
 
 pub use self::{handler::Handler, rules::Rules};
 pub use secrets::{Secrets, SecretsError};
-pub use server::{Limits, Server};
+pub use server::{Limits, Server, Site};
+pub use view::Viewer;
 
 use std::collections::BTreeMap;
 

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use rustls::{
     RootCertStore, ServerConfig,
@@ -52,11 +53,14 @@ pub enum SecretsError {
 }
 
 /// Tokens and certificates.
+#[derive(Default)]
 pub struct Secrets {
     /// Any of these admits; without a list, everybody is admitted.
     tokens: Option<Vec<String>>,
     /// How connections are secured, if they are.
     pub(super) tls: Option<TlsAcceptor>,
+    /// Clients must have a certificate.
+    certified: bool,
 }
 
 impl std::fmt::Debug for Secrets {
@@ -65,7 +69,7 @@ impl std::fmt::Debug for Secrets {
         out.debug_struct("Secrets")
             .field("tokens", &tokens)
             .field("tls", &self.tls.is_some())
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 
@@ -74,7 +78,44 @@ impl Secrets {
     pub fn load(hub: &Hub) -> Result<Self, SecretsError> {
         let tokens = hub.token_file.as_deref().map(tokens).transpose()?;
         let tls = hub.tls.as_ref().map(tls).transpose()?;
-        Ok(Self { tokens, tls })
+        let certified = hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
+        Ok(Self { tokens, tls, certified })
+    }
+
+    /// Those of the page, beside those of the `lock`. Nothing that admits a viewer may also take a slot, so
+    /// the tokens must differ, and no client certificate is asked for.
+    pub fn of_viewers(hub: &Hub, lock: &Self) -> Result<Self, SecretsError> {
+        let Some(view) = &hub.view else {
+            // Without a page, nobody is admitted.
+            return Ok(Self { tokens: Some(Vec::new()), ..Self::default() });
+        };
+        let tokens = view.token_file.as_deref().map(tokens).transpose()?;
+        let shared = |token: &String| lock.tokens.iter().flatten().any(|other| other == token);
+        if let Some(path) = view.token_file.clone()
+            && tokens.iter().flatten().any(shared)
+        {
+            let what = "shares a token with auth.token_file: give viewers their own".to_owned();
+            return Err(SecretsError::Useless { path, what });
+        }
+        let tls =
+            hub.tls.clone().map(|files| tls(&Tls { client_ca_file: None, ..files })).transpose()?;
+        Ok(Self { tokens, tls, certified: false })
+    }
+
+    /// Whether clients have to prove themselves.
+    pub(super) fn knows_clients(&self) -> bool {
+        self.tokens.is_some() || self.certified
+    }
+
+    /// As [`Self::admit`], or with the token as the password of HTTP Basic, which is all that a browser can send.
+    pub(super) fn admit_browser(&self, authorization: Option<&[u8]>) -> bool {
+        let as_bearer = || {
+            let (scheme, coded) = authorization?.split_at_checked(6)?;
+            let pair =
+                STANDARD.decode(coded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
+            Some([b"Bearer ", pair.splitn(2, |byte| *byte == b':').nth(1)?].concat())
+        };
+        self.admit(as_bearer().as_deref().or(authorization))
     }
 
     /// Whether a request with this `Authorization` may be served.
@@ -172,7 +213,11 @@ mod tests {
     use super::*;
 
     fn with(tokens: &[&str]) -> Secrets {
-        Secrets { tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()), tls: None }
+        Secrets {
+            certified: false,
+            tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
+            tls: None,
+        }
     }
 
     #[test]
@@ -193,7 +238,7 @@ mod tests {
             assert!(!secrets.admit(Some(bad.as_bytes())), "{bad}");
         }
         assert!(!secrets.admit(None));
-        assert!(Secrets { tokens: None, tls: None }.admit(None));
+        assert!(Secrets { certified: false, tokens: None, tls: None }.admit(None));
     }
 
     #[test]

@@ -15,7 +15,12 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use super::{handler::Handler, http, secrets::Secrets};
+use super::{
+    handler::Handler,
+    http,
+    secrets::Secrets,
+    view::{self, Viewer},
+};
 
 /// What is given to clients, at most.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +44,32 @@ impl Default for Limits {
     }
 }
 
+/// What a listener serves.
+#[derive(Clone, Debug)]
+pub enum Site {
+    /// FleetLock.
+    Lock(Arc<Handler>),
+    /// The page and the metrics.
+    View(Arc<Viewer>),
+}
+
+impl From<Handler> for Site {
+    fn from(handler: Handler) -> Self {
+        Self::Lock(Arc::new(handler))
+    }
+}
+
+impl From<Viewer> for Site {
+    fn from(viewer: Viewer) -> Self {
+        Self::View(Arc::new(viewer))
+    }
+}
+
 /// A listening hub.
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
-    handler: Arc<Handler>,
+    site: Site,
     secrets: watch::Receiver<Arc<Secrets>>,
     limits: Limits,
 }
@@ -52,12 +78,12 @@ impl Server {
     /// Listens at `address`. `secrets` may change; new connections see the newest.
     pub async fn bind(
         address: SocketAddr,
-        handler: Handler,
+        site: impl Into<Site>,
         secrets: watch::Receiver<Arc<Secrets>>,
         limits: Limits,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
-        Ok(Self { listener, handler: Arc::new(handler), secrets, limits })
+        Ok(Self { listener, site: site.into(), secrets, limits })
     }
 
     /// Where it listens.
@@ -102,15 +128,15 @@ impl Server {
     fn welcome(&self, stream: TcpStream, place: OwnedSemaphorePermit, graceful: &GracefulShutdown) {
         // A hand-off is one small packet each way: do not wait for more.
         let _ = stream.set_nodelay(true);
-        let (handler, secrets) = (Arc::clone(&self.handler), Arc::clone(&self.secrets.borrow()));
+        let (site, secrets) = (self.site.clone(), Arc::clone(&self.secrets.borrow()));
         let (patience, watcher) = (self.limits.patience, graceful.watcher());
         tokio::spawn(async move {
             let _place = place;
             let Some(tls) = secrets.tls.clone() else {
-                return converse(stream, handler, secrets, patience, watcher).await;
+                return converse(stream, site, secrets, patience, watcher).await;
             };
             match timeout(patience, tls.accept(stream)).await {
-                Ok(Ok(stream)) => converse(stream, handler, secrets, patience, watcher).await,
+                Ok(Ok(stream)) => converse(stream, site, secrets, patience, watcher).await,
                 Ok(Err(error)) => debug!("no TLS: {error}"),
                 Err(_) => debug!("no TLS within {patience:?}"),
             }
@@ -120,7 +146,7 @@ impl Server {
 
 async fn converse<S>(
     stream: S,
-    handler: Arc<Handler>,
+    site: Site,
     secrets: Arc<Secrets>,
     patience: Duration,
     watcher: hyper_util::server::graceful::Watcher,
@@ -128,11 +154,16 @@ async fn converse<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |request| {
-        let (handler, secrets) = (Arc::clone(&handler), Arc::clone(&secrets));
+        let (site, secrets) = (site.clone(), Arc::clone(&secrets));
         async move {
-            Ok::<_, std::convert::Infallible>(
-                http::serve(handler, secrets, patience, request).await,
-            )
+            Ok::<_, std::convert::Infallible>(match site {
+                Site::Lock(handler) => {
+                    Box::pin(http::serve(handler, secrets, patience, request)).await
+                }
+                Site::View(viewer) => {
+                    Box::pin(view::serve(&viewer, &secrets, request.into_parts().0)).await
+                }
+            })
         }
     });
     let connection = http1::Builder::new()

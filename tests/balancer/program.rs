@@ -80,6 +80,7 @@ impl Bench {
             text: String::new(),
             service: service.into(),
             instance: None,
+            report: None,
             address: None,
         };
         eventually("it is published", || async { store.publish(node, &record).await.ok() }).await;

@@ -41,6 +41,7 @@ fn every_commented_line_of_the_shipped_file_is_a_good_one() {
     let hub = load(&text).unwrap();
     let built_in = Hub::default();
     assert_eq!(hub.store, Store::Embedded);
+    assert_eq!((&hub.notify, hub.expected), (&built_in.notify, built_in.expected));
     assert_eq!(hub.groups, [("default".to_owned(), 1)].into());
     assert!(hub.token_file.is_some() && hub.tls.unwrap().client_ca_file.is_some());
     assert_eq!((hub.listen, hub.ticket_ttl), (built_in.listen, built_in.ticket_ttl));
@@ -64,6 +65,18 @@ fn the_manual_has_every_key() {
 #[test]
 fn mistakes_are_told_with_their_place_and_what_to_do() {
     let table = [
+        (
+            "view.listen = \"[::]:1\"",
+            "1:15: view.listen: would show the whole network which machines lack updates; set view.token_file, or listen on 127.0.0.1 behind a proxy",
+        ),
+        (
+            "notify.digest_at = \"late\"",
+            "1:20: notify.digest_at: \"late\" is not a clock time; write hours and minutes from \"00:00\" to \"23:59\"",
+        ),
+        (
+            "notify.mail_from = \"a\\nb\"",
+            "1:20: notify.mail_from: \"a\\nb\" is not a mail address; write one address in ASCII, such as \"root\" or \"ops@example.com\"",
+        ),
         ("lisen = \"[::]:1\"", "1:1: lisen: unknown key; did you mean \"listen\"?"),
         (
             "listen = \"localhost\"",

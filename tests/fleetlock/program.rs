@@ -10,10 +10,10 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, pr
 use crate::wait::eventually;
 use crate::wire::{HEADER, ask, body, connect, host, lock, once, request, unlock};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
 
-/// A running hub; it dies with this value.
-struct Running(Child, String);
+/// A running hub with the URLs of its lock and its page; it dies with this value.
+pub struct Running(Child, pub String, pub String);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -22,7 +22,7 @@ impl Drop for Running {
     }
 }
 
-fn start(config: &Path) -> Running {
+pub fn start(config: &Path) -> Running {
     // A file that may not grow is an error here, and no signal that ends the program.
     let mut child = Command::new("/bin/sh")
         .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", PROGRAM])
@@ -33,16 +33,18 @@ fn start(config: &Path) -> Running {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let mut page = String::new();
     let url = lines.find_map(|line| {
         let line = line.unwrap();
+        page.extend(line.split_once("serving the page at ").map(|(_, at)| format!("http://{at}")));
         line.split_once("serving FleetLock at ").map(|(_, at)| format!("http://{at}"))
     });
     // Somebody has to read on, or the program would wait.
     std::thread::spawn(move || lines.for_each(drop));
-    Running(child, url.expect("it serves"))
+    Running(child, url.expect("it serves"), page)
 }
 
-fn config(dir: &Path, more: &str) -> std::path::PathBuf {
+pub fn config(dir: &Path, more: &str) -> std::path::PathBuf {
     let path = dir.join("hub.toml");
     let database = dir.join("slots.redb");
     let text = format!(

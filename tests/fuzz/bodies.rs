@@ -8,6 +8,13 @@ use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration}
 
 use jiff::Timestamp;
 use lockkeeper::{
+    adapters::lock::fleetlock::wire::NodeRequest,
+    core::fleet::{
+        messages::{digest::digest, message::Message, webhook},
+        overview::{Fleet, Machine},
+    },
+};
+use lockkeeper::{
     adapters::{
         alerts,
         channel::{
@@ -158,6 +165,18 @@ pub fn slots(data: &[u8]) {
 
 /// What a client of FleetLock sends, and what a server of it answers.
 pub fn fleetlock(data: &[u8]) {
+    if let Ok(NodeRequest { id, record: Some(record) }) = serde_json::from_slice(data) {
+        // A digest judges the record and makes a forecast of it.
+        let fleet = Fleet { machines: [(id, Machine::heard(record))].into(), ..Fleet::default() };
+        let message = digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, true).unwrap();
+        assert!(
+            !message
+                .lines
+                .iter()
+                .chain([&message.subject])
+                .any(|line| line.contains(char::is_control))
+        );
+    }
     if let Ok(Request { client_params: who }) = serde_json::from_slice(data)
         && who.mistake().is_none()
     {
@@ -209,6 +228,9 @@ pub fn upstream(data: &[u8]) {
 /// A template, of the admin's own: it ends, in a text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+    if let Ok(body) = webhook::body(&text, &Message::test(&text, Timestamp::UNIX_EPOCH), "topic") {
+        serde_json::from_str::<serde_json::Value>(&body).unwrap();
+    }
     let Ok(template) = Template::parse(&text) else { return };
     let found = BTreeMap::from([("/a/b".to_owned(), "1".to_owned())]);
     let keys = Keys::below("", &["/a".to_owned()], &found);

@@ -157,6 +157,7 @@ async fn who_publishes_counts_as_alive_under_a_lease() {
         text: "nginx 1.25".into(),
         service: "draining".into(),
         instance: None,
+        report: None,
         address: None,
     };
     store.publish("a", &record).await.unwrap();

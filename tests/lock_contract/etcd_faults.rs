@@ -334,6 +334,7 @@ async fn a_record_that_arrives_late_does_not_replace_a_newer_one() {
         text: String::new(),
         service: service.into(),
         instance: None,
+        report: None,
         address: None,
     };
     let in_doubt = lock.publish("a", &record("draining", "draining")).await;
@@ -364,6 +365,7 @@ async fn load_balancers_are_told_where_a_node_is_reached() {
         text: String::new(),
         service: "in-service".into(),
         instance: None,
+        report: None,
         address: None,
     };
     lock.publish("a", &record).await.unwrap();
@@ -472,6 +474,7 @@ async fn a_node_hears_that_etcd_has_lost_what_it_told() {
         text: String::new(),
         service: "in-service".to_owned(),
         instance: None,
+        report: None,
         address: None,
     };
     store.publish("a", &record).await.unwrap();

@@ -32,6 +32,7 @@ async fn tells(store: &Lock, node: &str) {
         text: String::new(),
         service: "in-service".to_owned(),
         instance: Some(format!("i-{node}")),
+        report: None,
         address: None,
     };
     store.publish(node, &record).await.unwrap();
@@ -127,6 +128,7 @@ async fn a_machine_that_was_installed_anew_takes_its_old_self_out_of_service() {
         text: String::new(),
         service: service.to_owned(),
         instance: None,
+        report: None,
         address: Some("192.0.2.7".to_owned()),
     };
     let (old, other, new) = (machine(&cluster), machine(&cluster), machine(&cluster));

@@ -187,6 +187,7 @@ pub async fn what_the_protocol_has_no_words_for_is_an_error_and_not_a_guess(benc
         text: String::new(),
         service: "in-service".into(),
         instance: None,
+        report: None,
         address: None,
     };
     client.publish("a", &record).await.unwrap();

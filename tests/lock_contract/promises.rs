@@ -307,6 +307,7 @@ pub async fn what_nodes_publish_is_what_others_read(bench: Bench) {
         text: text.into(),
         service: "in-service".into(),
         instance: None,
+        report: None,
         address: None,
     };
     let store = bench.store();

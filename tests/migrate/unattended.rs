@@ -220,11 +220,7 @@ fn everything_arrives_and_the_rest_is_listed() {
     let (code, document) = machine.document(&[]);
     assert_eq!(code, 0, "{document}");
     let left = left(&document);
-    for option in [
-        "Mail \"root\"",
-        "Something-New \"7\"",
-        "Remove-New-Unused-Dependencies \"true\" (its default)",
-    ] {
+    for option in ["Something-New \"7\"", "Remove-New-Unused-Dependencies \"true\" (its default)"] {
         assert!(left.contains(&format!("Unattended-Upgrade::{option}").as_str()), "{left:?}");
     }
     assert_eq!(document["still_on"], true);
@@ -232,6 +228,7 @@ fn everything_arrives_and_the_rest_is_listed() {
     assert_eq!(settings.strategy, Strategy::Reboot);
     assert_eq!(settings.blockers.battery, Battery::Wait, "its default");
     assert_eq!(settings.download.on_metered, Metered::Wait, "its default");
+    assert_eq!(settings.notify.mail_to, ["root"]);
     assert_eq!(settings.packages.old_kernels, OldKernels::Keep);
     assert_eq!(settings.packages.deny, ["linux-*", "libxen*", "xen*"]);
     assert_eq!(settings.packages.allow, ["libstdc++6", "linux*", "xen*"]);

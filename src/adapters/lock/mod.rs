@@ -11,9 +11,9 @@ use std::{
 use self::poll::Polled;
 pub use self::{
     error::StoreError,
-    node_record::NodeRecord,
     stored::{Token, parse_slots},
 };
+pub use crate::core::fleet::record::NodeRecord;
 use crate::core::{
     fleet::missed::{Missed, Silence},
     lock::{
@@ -31,7 +31,7 @@ mod error;
 pub mod etcd;
 pub mod fleetlock;
 pub mod local;
-mod node_record;
+mod overview;
 pub mod poll;
 mod stored;
 
@@ -235,7 +235,7 @@ impl SlotStore {
         match self {
             Self::Etcd(store) => store.publish(node, record).await,
             Self::Local(store) => store.publish(node, record),
-            Self::FleetLock(_) => Ok(()),
+            Self::FleetLock(store) => store.publish(node, Some(record)).await,
         }
     }
 
@@ -368,7 +368,9 @@ impl SlotStore {
     pub async fn say_goodbye(&self, node: &str) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => store.say_goodbye(node).await,
-            Self::Local(_) | Self::FleetLock(_) => Ok(()),
+            Self::Local(_) => Ok(()),
+            // A record that stays behind holds nobody up, and expires.
+            Self::FleetLock(store) => store.publish(node, None).await.or(Ok(())),
         }
     }
 

@@ -32,7 +32,9 @@ use crate::{
         settings::{Settings, Strategy},
     },
     core::{
-        doctor::{Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, examine, in_trouble},
+        doctor::{
+            Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, examine, in_trouble, messages,
+        },
         lock::semaphore::{MEMBERS_GROUP, SlotsView},
         workloads::outlook::Outlook,
     },
@@ -61,7 +63,8 @@ pub async fn doctor(
         }
         Reach::Agent => of_this_machine(root, apt_config).await,
     };
-    let findings = examine(&facts);
+    let mut findings = examine(&facts);
+    messages::add(&mut findings, &Reach::of(target).message_problems().await);
     let trouble = in_trouble(&findings);
     if json {
         print_json(&Document { schema: 1, trouble, findings: &findings })?;

@@ -6,11 +6,9 @@ use std::{
     time::Duration,
 };
 
-use serde::Serialize;
-
 use super::reach::{Reach, access, options, status as agent_status};
 use crate::{
-    adapters::{clock, lock::NodeRecord, node},
+    adapters::{clock, node},
     cli::{
         args::{Format, StatusArgs, Target},
         brief,
@@ -137,30 +135,6 @@ async fn meant(word: &str, locks: &[LockDoc], reach: &Reach) -> Result<String, C
 pub async fn set_max(max: u32, target: Target) -> Result<u8, CliError> {
     let (before, after) = change(AdminOp::SetMax(max), String::new(), &target).await?;
     print(&format!("Old-Max: {}\nMax: {}\n", before.max, after.max))
-}
-
-/// One of `nodes --json`.
-#[derive(Serialize)]
-struct NodeDoc {
-    #[serde(flatten)]
-    record: NodeRecord,
-    /// It is not heard, for so long at least.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    silent_secs: Option<u64>,
-}
-
-pub async fn nodes(json: bool, target: Target) -> Result<u8, CliError> {
-    let reach = Reach::of(&target);
-    let nodes = reach.nodes().await?;
-    let silent = reach.silent(&nodes).await;
-    if !json {
-        return print(&render::nodes(&nodes, &silent));
-    }
-    let shown = nodes.into_iter().map(|(id, record)| {
-        let silent_secs = silent.get(&id).copied();
-        (id, NodeDoc { record, silent_secs })
-    });
-    print_json(&shown.collect::<BTreeMap<_, _>>())
 }
 
 pub async fn queue(json: bool, target: Target) -> Result<u8, CliError> {

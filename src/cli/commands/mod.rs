@@ -3,6 +3,7 @@
 mod agent;
 mod balancer;
 mod doctor;
+mod fleet;
 mod halt;
 mod healthy;
 mod hooks;
@@ -57,7 +58,10 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Resume { reason, target } => halt::resume(reason, target).await,
         Command::Queue { json, target } => lock::queue(json, target).await,
         Command::History { json, target } => lock::history(json, target).await,
-        Command::Nodes { json, target } => lock::nodes(json, target).await,
+        Command::Nodes { json, listing, target } => fleet::nodes(json, listing, target).await,
+        Command::Forecast { until, json, target } => fleet::forecast(until, json, target).await,
+        Command::Metrics => fleet::metrics().await,
+        Command::Notify { .. } => fleet::notify_test().await,
         Command::Leave => leave::leave(Path::new("/")).await,
         Command::Doctor { json, config_root, apt_config, target } => {
             doctor::doctor(json, &target, &config_root, apt_config.as_deref()).await

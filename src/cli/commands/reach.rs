@@ -9,19 +9,22 @@ use crate::{
             NodeRecord, SlotStore,
             etcd::{Access, EtcdStore},
         },
+        notify,
     },
     cli::{
         args::{Credentials, Target},
         error::CliError,
     },
-    core::lock::{change::Change, history::Entry},
+    core::{
+        fleet::overview::{Fleet, Machine},
+        lock::{change::Change, history::Entry},
+    },
     dbus::agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
 };
 
 /// Deadline of one request to etcd.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Who has said nothing for so long is not alive.
-const ALIVE_SECS: u64 = 60;
+
 /// The group that is meant where nothing is said and no agent is asked.
 pub const DEFAULT_GROUP: &str = "default";
 
@@ -105,21 +108,37 @@ impl Reach {
         }
     }
 
-    /// The nodes that are not heard, each with for how many seconds at least, if that can be had.
-    pub async fn silent(&self, nodes: &BTreeMap<String, NodeRecord>) -> BTreeMap<String, u64> {
-        let silent = async {
+    /// All machines and groups.
+    pub async fn fleet(&self) -> Result<Fleet, CliError> {
+        if let Self::Store(store) = self {
+            return Ok(store.fleet().await?);
+        }
+        match status_proxy().await?.fleet().await {
+            // The agent has not been restarted since an upgrade.
+            Err(zbus::Error::MethodError(name, ..)) if name.ends_with(".UnknownMethod") => {
+                let machines = self
+                    .nodes()
+                    .await?
+                    .into_iter()
+                    .map(|(id, record)| (id, Machine::heard(record)));
+                Ok(Fleet { machines: machines.collect(), ..Fleet::default() })
+            }
+            answer => Ok(serde_json::from_str(&answer?)?),
+        }
+    }
+
+    /// Why messages do not arrive; nothing if the agent or the store does not answer, which `doctor` reports anyway.
+    pub async fn message_problems(&self) -> Vec<String> {
+        let asked = async {
             match self {
                 Self::Agent => {
-                    Ok::<_, CliError>(serde_json::from_str(&status_proxy().await?.silent().await?)?)
+                    serde_json::from_str(&status_proxy().await.ok()?.message_problems().await.ok()?)
+                        .ok()
                 }
-                Self::Store(store) => {
-                    let alive = store.alive().await?;
-                    let silent = nodes.keys().filter(|node| !alive.contains(*node));
-                    Ok(silent.map(|node| (node.clone(), ALIVE_SECS)).collect())
-                }
+                Self::Store(store) => notify::problems(store, None).await.ok(),
             }
         };
-        silent.await.unwrap_or_default()
+        tokio::time::timeout(TIMEOUT, asked).await.ok().flatten().unwrap_or_default()
     }
 
     /// What happened to a group.

@@ -15,6 +15,7 @@ mod finding;
 mod kept;
 mod lock;
 mod machine;
+pub mod messages;
 mod neighbours;
 pub mod updaters;
 

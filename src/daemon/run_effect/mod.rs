@@ -104,6 +104,11 @@ impl Runner {
         }
     }
 
+    /// Uses another host name from now on.
+    pub fn rename(&mut self, name: String) {
+        self.name = name;
+    }
+
     /// Tells the server that paces, if it is one that wants to know, what this step means for an update.
     pub fn tell(&self, old: &State, new: &State, settings: &Settings) {
         self.omaha.tell(settings.channel.as_ref(), old, new);

@@ -92,8 +92,20 @@ impl Pool {
         page: i64,
         how: GetOptions,
     ) -> Result<Vec<KeyValue>, Failure> {
-        let (mut from, end, mut revision) = (prefix.as_bytes().to_vec(), after(prefix), 0);
         let mut found = Vec::new();
+        self.each(prefix, page, how, |kv| found.push(kv)).await?;
+        Ok(found)
+    }
+
+    /// The same without keeping more than a page in memory.
+    pub(super) async fn each(
+        &self,
+        prefix: &str,
+        page: i64,
+        how: GetOptions,
+        mut visit: impl FnMut(KeyValue),
+    ) -> Result<(), Failure> {
+        let (mut from, end, mut revision) = (prefix.as_bytes().to_vec(), after(prefix), 0);
         loop {
             let how = how.clone().with_range(end.clone()).with_limit(page).with_revision(revision);
             let mut answer = self
@@ -103,11 +115,14 @@ impl Pool {
                 })
                 .await?;
             revision = answer.header().map_or(0, ResponseHeader::revision);
-            found.extend(answer.take_kvs());
-            match found.last() {
-                Some(last) if answer.more() => from = [last.key(), b"\0"].concat(),
-                _ => return Ok(found),
-            }
+            let next = answer
+                .kvs()
+                .last()
+                .filter(|_| answer.more())
+                .map(|last| [last.key(), b"\0"].concat());
+            answer.take_kvs().into_iter().for_each(&mut visit);
+            let Some(next) = next else { return Ok(()) };
+            from = next;
         }
     }
 

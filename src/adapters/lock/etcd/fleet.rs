@@ -7,10 +7,12 @@ use std::{
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
 
-use super::{EtcdStore, PAGE, ROUNDS, alive::Life, client::Call, keys, route, value::encode};
+use super::{
+    EtcdStore, PAGE, PAGE_OF_RECORDS, ROUNDS, alive::Life, client::Call, keys, route, value::encode,
+};
 use crate::{
-    adapters::lock::{error::StoreError, node_record::NodeRecord, stored::parse},
-    core::{cycle::state::IN_SERVICE, packages::canary::Verified},
+    adapters::lock::{error::StoreError, stored::parse},
+    core::{cycle::state::IN_SERVICE, fleet::record::NodeRecord, packages::canary::Verified},
 };
 
 /// What canaries have verified is read so many at once: each is a list of all that is installed.
@@ -119,7 +121,7 @@ impl EtcdStore {
         &self,
     ) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         let prefix = self.keys.nodes();
-        let found = self.pool.all(&prefix, PAGE, GetOptions::new()).await?;
+        let found = self.pool.all(&prefix, PAGE_OF_RECORDS, GetOptions::new()).await?;
         let record = |kv: &etcd_client::KeyValue| {
             let key = String::from_utf8_lossy(kv.key());
             let node = key.strip_prefix(&prefix)?.to_owned();

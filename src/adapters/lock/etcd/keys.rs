@@ -143,6 +143,26 @@ impl Keys {
         format!("{}/missed-lately", self.prefix)
     }
 
+    /// The records that hubs keep for their clients.
+    pub(super) fn clients(&self) -> String {
+        format!("{}/clients/", self.prefix)
+    }
+
+    /// One of them.
+    pub(super) fn client(&self, node: &str) -> String {
+        self.clients() + &segment(node)
+    }
+
+    /// Who sends the fleet's messages, under that one's lease.
+    pub(super) fn sender(&self) -> String {
+        format!("{}/sender", self.prefix)
+    }
+
+    /// What has been reported, and what is still to be delivered.
+    pub(super) fn outbox(&self) -> String {
+        format!("{}/outbox", self.prefix)
+    }
+
     /// What a waiter waits for.
     pub(super) fn awaited(&self, awaited: &Awaited) -> Range {
         match awaited {

@@ -42,6 +42,7 @@ mod backoff;
 mod certificates;
 mod client;
 mod depart;
+pub mod election;
 mod failure;
 pub mod feed;
 mod fleet;
@@ -54,6 +55,7 @@ mod line;
 mod look;
 mod members;
 mod missed;
+mod overview;
 mod place;
 mod poll;
 mod quorum;
@@ -71,6 +73,8 @@ const DOUBTS: u32 = 3;
 
 /// Keys that are read at once: each has a few hundred bytes.
 const PAGE: i64 = 2000;
+/// The same for the records of machines, which have a few kilobytes at most.
+const PAGE_OF_RECORDS: i64 = 250;
 /// Groups that are looked at in one transaction, of which etcd takes 128 operations.
 const AT_ONCE: usize = 32;
 
@@ -297,13 +301,24 @@ impl EtcdStore {
 
     /// See [`super::SlotStore::groups`].
     pub(super) async fn groups(&self) -> Result<Vec<String>, StoreError> {
-        let names = GetOptions::new().with_keys_only();
-        let found = self.pool.all(&self.keys.groups(), PAGE, names).await?;
-        let group = |kv: &etcd_client::KeyValue| {
-            self.keys.group_of(&String::from_utf8_lossy(kv.key())).map(str::to_owned)
-        };
-        let groups: BTreeSet<String> = found.iter().filter_map(group).collect();
-        Ok(groups.into_iter().collect())
+        let prefix = self.keys.groups();
+        // '0' follows '/'.
+        let past = |folder: &str| format!("{}0", folder.trim_end_matches('/'));
+        let names = GetOptions::new().with_keys_only().with_range(past(&prefix)).with_limit(PAGE);
+        let (mut groups, mut from) = (BTreeSet::new(), prefix.clone());
+        loop {
+            let page = self.pool.get(&from, names.clone()).await?;
+            for key in page.kvs().iter().map(|kv| String::from_utf8_lossy(kv.key())) {
+                let group = self.keys.group_of(&key);
+                // The next page skips the rest of this group, which is mostly history.
+                from = group
+                    .map_or_else(|| format!("{key}\0"), |group| past(&format!("{prefix}{group}")));
+                groups.extend(group.map(str::to_owned));
+            }
+            if !page.more() {
+                return Ok(groups.into_iter().collect());
+            }
+        }
     }
 
     /// See [`super::SlotStore::admin`].

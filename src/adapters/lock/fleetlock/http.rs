@@ -11,7 +11,7 @@ use reqwest::{
     Client, StatusCode,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER},
 };
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::{
     BUSY, ClientParams, DUPLICATE, GROUP, GroupAnswer, GroupRequest, HEADER, HEADER_VALUE,
@@ -29,8 +29,8 @@ use crate::{
 
 /// More of an error's body than this is not read.
 const LONGEST_BODY: usize = 64 * 1024;
-/// More of a group than this is not read: some ten thousand waiters.
-const LONGEST_GROUP: usize = 8 * 1024 * 1024;
+/// More of a group or a fleet than this is not read: some ten thousand machines.
+const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
 /// More of it than this is not shown.
 const LONGEST_TEXT: usize = 300;
 
@@ -140,15 +140,31 @@ impl Http {
         // No machine is meant, and other servers want some id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
         let request = GroupRequest { client_params, change, history };
-        self.answer_of_hub(&request).await.map_err(|refused| match refused {
+        self.ask_hub(GROUP, &request).await
+    }
+
+    /// A request that only our hub knows; `None` from another server, or from a hub that is too old.
+    pub(super) async fn ask_hub<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<Option<T>, StoreError> {
+        self.answer_of_hub(path, request).await.map_err(|refused| match refused {
             Refused::Failed(error) => error,
             Refused::Busy { problem, .. } | Refused::Duplicate(problem) => self.unwilling(&problem),
         })
     }
 
-    async fn answer_of_hub(&self, request: &GroupRequest) -> Result<Option<GroupAnswer>, Refused> {
-        let mut answer = self.send(GROUP, request, &Caller::default()).await?;
+    async fn answer_of_hub<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<Option<T>, Refused> {
+        let mut answer = self.send(path, request, &Caller::default()).await?;
         let (status, ours) = (answer.status(), answer.headers().contains_key(HUB_HEADER));
+        if status == StatusCode::NOT_FOUND && path != GROUP {
+            return Ok(None);
+        }
         let between = [
             StatusCode::REQUEST_TIMEOUT,
             StatusCode::TOO_MANY_REQUESTS,
@@ -162,9 +178,9 @@ impl Http {
         if !ours {
             return Ok(None);
         }
-        let body = read(&mut answer, LONGEST_GROUP).await;
+        let body = read(&mut answer, LONGEST_ANSWER).await;
         let said = serde_json::from_slice(&body)
-            .map_err(|error| self.unreachable(&format!("the group cannot be read: {error}")))?;
+            .map_err(|error| self.unreachable(&format!("the answer cannot be read: {error}")))?;
         Ok(Some(said))
     }
 

@@ -28,6 +28,7 @@ use crate::core::lock::{
 
 mod http;
 mod kept;
+mod records;
 pub mod wire;
 
 /// A server may not have us wait for longer than this.
@@ -54,13 +55,17 @@ struct Known {
     last: Result<Views, StoreError>,
     /// Since when the server is known to be one that does not show its groups.
     blind: Option<Instant>,
+    /// Since when it is known to take no records.
+    deaf: Option<Instant>,
+    /// It sends the fleet's messages.
+    hub_sends: bool,
 }
 
 impl FleetLockStore {
     /// The lock at `server`. Does not connect yet.
     #[must_use]
     pub fn new(server: &Server) -> Self {
-        let known = Known { last: Ok(Views::new()), blind: None };
+        let known = Known { last: Ok(Views::new()), blind: None, deaf: None, hub_sends: false };
         Self {
             http: Http::new(server),
             interval: server.interval,

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::core::fleet::record::NodeRecord;
 use crate::core::lock::{
     change::Change,
     history::Entry,
@@ -14,6 +15,12 @@ pub const PRE_REBOOT: &str = "/v1/pre-reboot";
 pub const STEADY_STATE: &str = "/v1/steady-state";
 /// Our addition to the protocol: shows a group, and halts or resumes it. See [`GroupRequest`].
 pub const GROUP: &str = "/v1/group";
+/// Our addition: takes a machine's record. See [`NodeRequest`].
+pub const NODE: &str = "/v1/node";
+/// Our addition: shows all machines and groups.
+pub const FLEET: &str = "/v1/fleet";
+/// Our addition: says why the hub's messages do not arrive, as a list of sentences.
+pub const MESSAGES: &str = "/v1/messages";
 /// Every request carries this header, so that none is made by a stray redirection.
 pub const HEADER: &str = "fleet-lock-protocol";
 /// The value of [`HEADER`].
@@ -82,6 +89,22 @@ pub struct GroupAnswer {
     /// What happened to it, the oldest first, if that was wanted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Entry>,
+}
+
+/// What is sent to [`NODE`]. It has no `client_params`, so that no server mistakes it for a claim.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeRequest {
+    /// Node id.
+    pub id: String,
+    /// Its record; none when it leaves the fleet.
+    pub record: Option<NodeRecord>,
+}
+
+/// What [`NODE`] answers.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct NodeAnswer {
+    /// The hub sends the fleet's messages, so the machine sends none.
+    pub sends_messages: bool,
 }
 
 /// See [`Request`].

@@ -9,7 +9,8 @@ use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use serde::Serialize;
 
 use super::file::{Content, Group};
-use crate::adapters::lock::{error::StoreError, node_record::NodeRecord, stored::parse};
+use crate::adapters::lock::{error::StoreError, stored::parse};
+use crate::core::fleet::record::NodeRecord;
 
 /// Groups by name, as JSON.
 const GROUPS: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");

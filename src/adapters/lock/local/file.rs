@@ -12,11 +12,11 @@ use crate::{
     adapters::{
         lock::{
             error::StoreError,
-            node_record::NodeRecord,
             stored::{Token, parse},
         },
         state_file,
     },
+    core::fleet::record::NodeRecord,
     core::lock::{
         history::Entry,
         semaphore::{SCHEMA, Slots, Ticket},

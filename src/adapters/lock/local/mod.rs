@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::{
+    clients::Clients,
     database::Database,
     file::Content,
     queue::{Alive, Queue},
@@ -21,12 +22,12 @@ use self::{
 };
 use super::{
     error::StoreError,
-    node_record::NodeRecord,
     poll::Polled,
     stored::{Token, dated},
 };
 use crate::{
     adapters::clock,
+    core::fleet::record::NodeRecord,
     core::lock::{
         change::Change,
         history::{Entry, What},
@@ -34,6 +35,7 @@ use crate::{
     },
 };
 
+mod clients;
 mod database;
 mod file;
 mod queue;
@@ -47,6 +49,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 pub struct LocalStore {
     storage: Storage,
     room: Arc<Room>,
+    clients: Option<Arc<Clients>>,
 }
 
 /// What only this process knows. Clones of the store share it.
@@ -91,7 +94,13 @@ impl LocalStore {
         for (group, ticket) in &database.content()?.pollers {
             queue.join_until(group, ticket.clone(), until)?;
         }
-        Ok(Self::on(Storage::Database(database), queue))
+        let clients = Some(Arc::new(Clients::open(path.with_extension("machines"))));
+        Ok(Self { clients, ..Self::on(Storage::Database(database), queue) })
+    }
+
+    /// The records of a hub's clients; one machine's file has none.
+    pub(super) fn clients(&self) -> Option<&Clients> {
+        self.clients.as_deref()
     }
 
     /// What to say of the embedded database `path` when it is damaged. redb ends the program at some
@@ -111,7 +120,7 @@ impl LocalStore {
 
     fn on(storage: Storage, queue: Queue) -> Self {
         let room = Room { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
-        Self { storage, room: Arc::new(room) }
+        Self { storage, room: Arc::new(room), clients: None }
     }
 
     /// See [`super::SlotStore::acquire`].

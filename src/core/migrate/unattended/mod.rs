@@ -11,6 +11,7 @@ pub use self::{
 use crate::core::doctor::Unattended;
 
 mod globs;
+mod mail;
 mod options;
 mod origins;
 mod packages;
@@ -74,6 +75,7 @@ pub fn translate(options: &Options) -> Translation {
     if !options.yes(OLD_KERNELS, true) {
         found.set("packages.old_kernels", "\"keep\"".to_owned(), OLD_KERNELS);
     }
+    mail::translate(options, &mut found);
     rest::translate(options, &mut found);
     found
 }

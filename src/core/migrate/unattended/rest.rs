@@ -10,7 +10,11 @@ const PREFIX: &str = "Unattended-Upgrade::";
 const MISSPELT: &str = "Unattended-Upgrades::";
 
 /// Read elsewhere.
-const CARRIED: [&str; 12] = [
+const CARRIED: [&str; 16] = [
+    "Mail",
+    "MailReport",
+    "MailOnlyOnError",
+    "Sender",
     "Origins-Pattern",
     "Allowed-Origins",
     "Package-Blacklist",
@@ -25,18 +29,12 @@ const CARRIED: [&str; 12] = [
     "Remove-Unused-Kernel-Packages",
 ];
 
-const MAIL: &str =
-    "no mail is sent: `rebootctl status`, `rebootctl history` and the journal say what happens";
 const JOURNAL: &str = "not needed: everything is in the journal";
 const REMOVE: &str = "of what nobody needs any more only old kernels are removed: run `apt autoremove` yourself now and then";
 const USERS: &str = "all who are logged in are told, or waited for (blockers.users)";
 const DEVELOPMENT: &str = "a development release is updated like any other";
 
-const WHY: [(&str, &str); 23] = [
-    ("Mail", MAIL),
-    ("MailReport", MAIL),
-    ("MailOnlyOnError", MAIL),
-    ("Sender", MAIL),
+const WHY: [(&str, &str); 19] = [
     ("Remove-New-Unused-Dependencies", REMOVE),
     ("Remove-Unused-Dependencies", REMOVE),
     ("Automatic-Reboot-WithSystemUsers", USERS),
@@ -114,7 +112,6 @@ mod tests {
         let left: Vec<String> =
             found.left.iter().map(|left| format!("{}: {}", left.option, left.why)).collect();
         for expected in [
-            "Unattended-Upgrade::Mail \"root\": no mail",
             "unattended-upgrade::minimalsteps \"true\": not needed",
             "Unattended-Upgrades::MinimalSteps \"true\": not needed",
             "Unattended-Upgrade::Dirs::Plugins \"/opt\": not known here",
@@ -125,9 +122,9 @@ mod tests {
             assert_eq!(times, 1, "{expected} {left:#?}");
         }
         assert!(
-            !left
+            !left.iter().any(|l| ["Mail", "Sender", "Origins", "OnlyOnAC"]
                 .iter()
-                .any(|l| ["Sender", "Origins", "OnlyOnAC"].iter().any(|name| l.contains(name))),
+                .any(|name| l.contains(name))),
             "{left:#?}"
         );
     }

@@ -1,0 +1,14 @@
+//! Messages that do not arrive.
+
+use super::finding::{Finding, warning};
+
+/// Adds a warning for each of the sender's `problems`, keeping the worst findings first.
+pub fn add(findings: &mut Vec<Finding>, problems: &[String]) {
+    findings.extend(problems.iter().map(|problem| {
+        let commands = vec![
+            "rebootctl notify --test   # if the hub sends: lockkeeper-hub --notify-test".to_owned(),
+        ];
+        Finding { commands, ..warning("notify-failed", format!("{problem}; it is tried again")) }
+    }));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+}

@@ -1,0 +1,71 @@
+//! Takes the records of agents, and shows them the fleet: our addition to the protocol.
+
+use std::sync::Arc;
+
+use hyper::StatusCode;
+
+use super::{
+    answer::Answer,
+    handler::{Handler, failed},
+};
+use crate::{
+    adapters::{
+        clock,
+        lock::fleetlock::wire::{LONGEST_ID, NodeAnswer, NodeRequest},
+        notify,
+    },
+    core::{
+        fleet::record::Relayed,
+        lock::semaphore::{MOST_GROUPS, is_group_name},
+    },
+};
+
+impl Handler {
+    /// Keeps or forgets the record in `body`.
+    pub(super) async fn node(&self, body: &[u8]) -> Answer {
+        let bad = |why: String| Answer::problem(StatusCode::BAD_REQUEST, "invalid_body", why);
+        let NodeRequest { id, mut record } = match serde_json::from_slice(body) {
+            Ok(request) => request,
+            Err(error) => return bad(format!("the body is not {{\"id\",\"record\"}}: {error}")),
+        };
+        if !(1..=LONGEST_ID).contains(&id.len()) {
+            return bad(format!("id must have 1 to {LONGEST_ID} bytes"));
+        }
+        if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
+            if report.groups.len() > MOST_GROUPS
+                || !report.groups.iter().all(|group| is_group_name(group))
+            {
+                return bad(format!("groups must be at most {MOST_GROUPS} names of groups"));
+            }
+            // For its clients, the hub decides how long a group settles.
+            report.pace.settle = u32::try_from(self.rules.settle.as_secs()).unwrap_or(u32::MAX);
+        }
+        let kept = match record {
+            Some(record) => {
+                self.store
+                    .relay(Relayed { node: id, heard: clock::wall(), record: Arc::new(record) })
+                    .await
+            }
+            None => self.store.forget_client(&id).await,
+        };
+        kept.map_or_else(
+            |error| failed(&error),
+            |()| Answer::json(&NodeAnswer { sends_messages: self.outbox.is_some() }),
+        )
+    }
+
+    /// The fleet. It says which machines lack which updates, so only clients that have proved themselves get it.
+    pub(super) async fn fleet(&self, proved: bool) -> Answer {
+        if !proved {
+            let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
+            return Answer::problem(StatusCode::FORBIDDEN, "not_for_clients", why);
+        }
+        self.store.fleet().await.map_or_else(|error| failed(&error), |fleet| Answer::json(&fleet))
+    }
+
+    /// Why messages do not arrive.
+    pub(super) async fn messages(&self) -> Answer {
+        let problems = notify::problems(&self.store, self.outbox.as_deref()).await;
+        problems.map_or_else(|error| failed(&error), |problems| Answer::json(&problems))
+    }
+}

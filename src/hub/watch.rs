@@ -1,0 +1,54 @@
+//! What the hub does unasked: it marks overdue holders in all groups, and sends messages.
+
+use std::time::Duration;
+
+use tracing::debug;
+
+use crate::{
+    adapters::{
+        lock::{SlotStore, StoreError},
+        notify::{Courier, Sender},
+    },
+    config::hub::Hub,
+    core::{fleet::overview::Fleet, lock::overdue::Overdue},
+};
+
+const LOOK: Duration = Duration::from_secs(5);
+const NAME: &str = "the hub";
+
+/// How the hub's messages go out.
+#[must_use]
+pub fn courier(hub: &Hub) -> Courier {
+    Courier { notify: hub.notify.clone(), mail_socket: "/run/lockkeeper-hub-mail.socket" }
+}
+
+/// Starts the tasks. A hub with neither page nor messages only answers requests.
+pub fn start(hub: &Hub, store: &SlotStore) {
+    if let Some(file) = hub.outbox() {
+        let sender =
+            Sender { store: store.clone(), courier: courier(hub), file, name: NAME.to_owned() };
+        tokio::spawn(sender.run(Fleet::default));
+    } else if hub.view.is_none() {
+        return;
+    }
+    let (store, expected) = (store.clone(), hub.expected);
+    tokio::spawn(async move {
+        let mut overdue = Overdue::default();
+        loop {
+            if let Err(error) = look(&store, &mut overdue, expected).await {
+                debug!("cannot tell who is overdue: {error}");
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    });
+}
+
+async fn look(
+    store: &SlotStore,
+    overdue: &mut Overdue,
+    expected: Duration,
+) -> Result<(), StoreError> {
+    let mut views = store.locks().await?;
+    store.expect_of_clients(&mut views, expected).await?;
+    store.mark_overdue(&mut views, overdue, NAME).await
+}

@@ -1,0 +1,35 @@
+// Keeps the page current. Everything else works without this script.
+"use strict";
+
+const EVERY_MS = 5000;
+const live = document.getElementById("live");
+const stale = document.getElementById("stale");
+
+// Changes only what differs, so that focus, typed text and a screen reader's position survive.
+function patch(old, fresh) {
+  if (old.isEqualNode(fresh)) return;
+  if (!old.cloneNode().isEqualNode(fresh.cloneNode())) return old.replaceWith(fresh);
+  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
+  after.forEach((node, index) => (before[index] ? patch(before[index], node) : old.append(node)));
+  before.slice(after.length).forEach((node) => node.remove());
+}
+
+async function refresh() {
+  // Not location.href: fetch refuses an address with a password in it.
+  const address = location.origin + location.pathname + location.search;
+  const answer = await fetch(address, { signal: AbortSignal.timeout(3 * EVERY_MS) });
+  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+  if (!page.getElementById("as-of")) throw new Error("not the hub's page");
+  for (const part of ["title", "#as-of", "main"]) patch(document.querySelector(part), page.querySelector(part));
+}
+
+async function tick() {
+  if (live.control.checked && !document.hidden) {
+    const warning = await refresh().then(() => "", () => "The hub does not answer. This page is out of date.");
+    if (stale.textContent !== warning) stale.textContent = warning;
+  }
+  setTimeout(tick, EVERY_MS);
+}
+
+live.hidden = false;
+setTimeout(tick, EVERY_MS);

@@ -1,0 +1,6 @@
+//! Records, forecasts and messages.
+
+mod forecast;
+mod made;
+mod messages;
+mod record;
