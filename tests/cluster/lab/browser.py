@@ -1,0 +1,97 @@
+"""Debian's Chromium inside the lab's network, steered over its DevTools pipe."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import signal
+import socket
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from .net import Net
+from .wait import PATIENCE, until
+
+
+class Browser:
+    """One tab. Use it with `contextlib.closing`."""
+
+    def __init__(self, net: Net, profile: Path) -> None:
+        self.events: list[dict] = []
+        self._pipe, theirs = socket.socketpair()
+        self._pipe.settimeout(60 * PATIENCE)
+        self._received, self._number, self._session = b"", 0, {}
+        options = ["--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-background-networking", "--no-proxy-server", "--hide-scrollbars"]
+        options += ["--no-sandbox"] if os.geteuid() == 0 else []
+        command = ["nsenter", f"--net={net.path}", "chromium", *options, f"--user-data-dir={profile}", "about:blank"]
+        with theirs:
+            self._process = subprocess.Popen(
+                ["sh", "-c", 'exec "$@" 3<&0 4<&0 </dev/null', "sh", *command], env={"PATH": os.defpath, "HOME": str(profile)},
+                stdin=theirs, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
+            )
+        tab = self.call("Target.createTarget", url="about:blank")
+        self._session = self.call("Target.attachToTarget", flatten=True, **tab)
+        for domain in ("Page", "Network", "Log", "Runtime"):
+            self.call(f"{domain}.enable")
+
+    def close(self) -> None:
+        """Ends the browser, which ends by itself, too, when its pipe closes."""
+        self._pipe.close()
+        try:
+            self._process.wait(10)
+        except subprocess.TimeoutExpired:
+            os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+
+    def call(self, method: str, **params: object) -> dict:
+        """One command of the DevTools protocol."""
+        self._number += 1
+        self._pipe.sendall(json.dumps({"id": self._number, "method": method, "params": params, **self._session}).encode() + b"\0")
+        while (message := self._next()).get("id") != self._number:
+            self.events.append(message)
+        assert "error" not in message, f"{method}: {message['error']}"
+        return message["result"]
+
+    def value(self, expression: str) -> Any:
+        """The value of a JavaScript expression; this works with the page's scripts off, too."""
+        return self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"].get("value")
+
+    def texts(self, selector: str) -> list[str]:
+        """The visible text of each such element."""
+        return self.value(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.innerText.trim())")
+
+    def open(self, url: str) -> None:
+        """Loads a page."""
+        self.value("window.left = true")
+        self.call("Page.navigate", url=url)
+        self._loaded()
+
+    def click(self, selector: str) -> None:
+        """Follows a link, or submits a form."""
+        self.value(f"window.left = true; document.querySelector({json.dumps(selector)}).click()")
+        self._loaded()
+
+    def screen(self, width: int, scheme: str = "light", media: str = "screen") -> None:
+        """Behaves like another device."""
+        self.call("Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False)
+        self.call("Emulation.setEmulatedMedia", media=media, features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def picture(self, file: Path) -> None:
+        """Saves the whole page as a PNG."""
+        file.parent.mkdir(parents=True, exist_ok=True)
+        size = self.value("({width: innerWidth, height: document.documentElement.scrollHeight})")
+        clip = {"x": 0, "y": 0, "scale": 1, **size}
+        file.write_bytes(base64.b64decode(self.call("Page.captureScreenshot", captureBeyondViewport=True, clip=clip)["data"]))
+
+    def _loaded(self) -> None:
+        until("the page is loaded", lambda: self.value("!window.left && document.readyState == 'complete'"), 20)
+
+    def _next(self) -> dict:
+        while b"\0" not in self._received:
+            more = self._pipe.recv(1 << 20)
+            assert more, "Chromium has ended"
+            self._received += more
+        message, _, self._received = self._received.partition(b"\0")
+        return json.loads(message)

@@ -1,0 +1,45 @@
+"""What the hub's page promises in a real browser."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+from .browser import Browser
+from .cli import REPOSITORY
+
+PICTURES = REPOSITORY / "build" / "page"
+NAMES = "#machines tbody th"
+# The lowest contrast of any text against what is behind it (WCAG 2).
+CONTRAST = r"""(() => {
+  const numbers = colour => colour.match(/[\d.]+/g).map(Number);
+  const linear = v => v <= 10 ? v / 3294.6 : ((v / 255 + 0.055) / 1.055) ** 2.4;
+  const light = ([r, g, b]) => 0.2126 * linear(r) + 0.7152 * linear(g) + 0.0722 * linear(b) + 0.05;
+  const behind = e => { const c = numbers(getComputedStyle(e).backgroundColor); return c[3] === 0 ? behind(e.parentElement) : c; };
+  const ratios = [...document.querySelectorAll("main *")].map(e => light(numbers(getComputedStyle(e).color)) / light(behind(e)));
+  return Math.min(...ratios.map(ratio => Math.max(ratio, 1 / ratio)));
+})()"""
+
+
+def suits_every_reader(browser: Browser, name: str) -> None:
+    """The open page fits a phone, paper and a desktop, is legible, and names its parts. Leaves pictures."""
+    backgrounds = set()
+    for device, width, scheme, media in [("phone", 360, "dark", "screen"), ("paper", 720, "dark", "print"), ("desktop", 1200, "light", "screen")]:
+        browser.screen(width, scheme, media)
+        browser.picture(PICTURES / f"{name}-{device}.png")
+        assert browser.value("document.documentElement.scrollWidth") <= width, f"{device}: too wide"
+        assert browser.value(CONTRAST) >= 4.5, f"{device}: too faint"
+        backgrounds.add(browser.value("getComputedStyle(document.body).backgroundColor"))
+        tree = [node for node in browser.call("Accessibility.getFullAXTree")["nodes"] if not node["ignored"]]
+        assert {"main", "heading", "table", "columnheader", "rowheader"} <= {node["role"]["value"] for node in tree}, device
+        named = {"link", "button", "searchbox", "combobox", "checkbox", "table", "navigation"}
+        assert all(node["name"]["value"] for node in tree if node["role"]["value"] in named), device
+    assert len(backgrounds) == 3, backgrounds
+
+
+def kept_to_itself(browser: Browser, address: str) -> None:
+    """Nothing was loaded from elsewhere, no script failed, and the page's own policy refused nothing."""
+    urls = [urlsplit(event["params"]["request"]["url"]) for event in browser.events if event["method"] == "Network.requestWillBeSent"]
+    assert {url.hostname for url in urls if url.scheme != "data"} == {address}, urls
+    logged = [event["params"]["entry"] for event in browser.events if event["method"] == "Log.entryAdded"]
+    assert not [entry for entry in logged if entry["source"] == "security"], logged
+    assert not [event for event in browser.events if event["method"] == "Runtime.exceptionThrown"]
