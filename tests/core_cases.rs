@@ -224,7 +224,7 @@ fn a_node_that_is_drained_in_vain_is_left_in_service_for_longer_each_time() {
     let why = state.hold_off.clone().unwrap().why;
     assert_eq!(why.code, "hook-failed");
     assert!(why.text.contains("10-pool says no") && why.text.contains("60 min"), "{}", why.text);
-    // An admin who has mended it does not wait, and what comes of it counts anew.
+    // An admin who has fixed it does not wait, and what comes of it counts again.
     for ask in [Ask::Check, Ask::Reboot { now: false }] {
         let asked = step(&state, &policy("web-1"), now(NIGHT, 1000), Event::Ask(ask)).state;
         assert_eq!((&asked.hold_off, asked.in_vain), (&None, 0));

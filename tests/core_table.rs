@@ -1,6 +1,6 @@
 //! The core as a table: what each event leads to in each phase, and what each restart does.
 //!
-//! `core/table.txt` is the golden record; `BLESS=1` writes it anew. Whatever it says, the promises
+//! `core/table.txt` is the golden record; `BLESS=1` writes it again. Whatever it says, the promises
 //! below hold for every row, so that blessing cannot hide a broken one.
 #![allow(
     clippy::unwrap_used,

@@ -179,7 +179,7 @@ async fn a_dead_member_is_named_with_what_removes_and_replaces_it() {
     let peer = format!("http://{}:2380", cluster.address(2));
     let add = format!("{etcdctl} member add m2 --learner --peer-urls={peer} ");
     assert!(commands[2].starts_with(&add), "{commands:?}");
-    // What it prints does mend it.
+    // What it prints does fix it.
     let mut client = cluster.client().await;
     client.member_remove(u64::from_str_radix(id, 16).unwrap()).await.unwrap();
     let said = finds(&cluster.endpoints()[..2], "two-members").await;

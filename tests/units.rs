@@ -173,7 +173,7 @@ fn only_what_has_to_reaches_the_network_for_root() {
     }
 }
 
-/// In a system container the boot id is the host's in each /proc that is mounted anew, as for these fences.
+/// In a system container the boot id is the host's in each /proc that is remounted, as for these fences.
 #[test]
 fn only_a_boot_id_of_this_boot_is_seen() {
     for unit in [DAEMON, EXECUTOR].map(text) {

@@ -48,7 +48,7 @@ fn look(
     Ok(None)
 }
 
-/// Not what each boot writes anew: GRUB's environment, systemd-boot's random seed.
+/// Not what each boot writes again: GRUB's environment, systemd-boot's random seed.
 fn starts_something(name: &str) -> bool {
     let starts = ["vmlinu", "initrd", "initramfs", "linux"];
     let ends = [".efi", ".EFI", ".img", ".cfg", ".conf", ".mod"];

@@ -16,7 +16,7 @@ const IN_MEMORY: [&str; 3] = ["tmpfs", "ramfs", "rootfs"];
 /// place out of sight again.
 const UNSEEN: [&str; 2] = ["/run/systemd/overlay-sysroot", "/tmp/nspawn-volatile-"];
 
-/// The sentence about it. What cannot be told is no such machine.
+/// The sentence about it. What cannot be determined is no such machine.
 #[must_use]
 pub fn sentence(layout: &Layout) -> Option<String> {
     let held = |path: &Path| mounts::holding(layout, path).ok();

@@ -77,7 +77,7 @@ fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
         .to_string()),
         None => Evidence::Unknown {
             why: format!(
-                "kernel {} was installed anew; which build runs is not known",
+                "kernel {} was reinstalled; which build runs is not known",
                 newest.release
             ),
         },

@@ -39,7 +39,7 @@ pub fn of(layout: &Layout) -> Result<Box<dyn PackageManager + '_>, PackageError>
 /// theirs to wait for.
 ///
 /// # Errors
-/// When it cannot be told.
+/// When it cannot be determined.
 pub async fn condition(layout: &Layout) -> Result<Condition, PackageError> {
     match of(layout) {
         Ok(manager) => manager.condition().await,

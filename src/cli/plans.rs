@@ -72,7 +72,7 @@ fn plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
         let _ = writeln!(text, "a reboot is to be expected because of {}", reboot.join(", "));
     }
     for missing in details.iter().flat_map(|details| &details.without_way_back) {
-        let _ = writeln!(text, "there is no way back from {missing}");
+        let _ = writeln!(text, "cannot roll back {missing}");
     }
     let old_kernels = details.map_or(&[][..], |details| &details.old_kernels);
     if !old_kernels.is_empty() {
@@ -209,7 +209,7 @@ mod tests {
             format!("staged {} of release 2026.9.0: 2 package(s), 3.0 MB", plan.id.short());
         assert!(lines.contains(&staged.as_str()), "{text}");
         let last = [
-            "there is no way back from web 1: gone",
+            "cannot roll back web 1: gone",
             "once this node is healthy with it, old kernels are removed: linux-image-1, linux-modules-1",
         ];
         assert!(lines.ends_with(&last), "{text}");

@@ -259,7 +259,7 @@ pub fn stale(report: &Report) -> String {
         let rows = report.units.iter().map(|unit| {
             let fate = match unit.fate {
                 Fate::Restart => "restart",
-                Fate::Reexecute => "execute anew",
+                Fate::Reexecute => "re-execute",
                 Fate::Reboot => "reboot",
                 Fate::Leave => "-",
             };
@@ -292,7 +292,7 @@ pub fn bar(progress: &Progress) -> String {
     line.chars().filter(|letter| !letter.is_control()).take(79).collect()
 }
 
-/// `doctor`: each finding, and under it what mends it.
+/// `doctor`: each finding, and under it what fixes it.
 #[must_use]
 pub fn doctor(findings: &[Finding]) -> String {
     let mut text = String::new();
@@ -497,10 +497,10 @@ mod tests {
         let report = Report { units, elsewhere: 3, hidden: 1, ..Report::default() };
         assert_eq!(
             stale(&report),
-            "UNIT          PROCESSES  NEEDS         OLD FILE     WHY\n\
-             dbus.service  1          reboot        /lib/a       everybody is on it\n\
-             init.scope    1          execute anew  /lib/a\n\
-             web.service   2          restart       /lib/a (+1)\n\
+            "UNIT          PROCESSES  NEEDS       OLD FILE     WHY\n\
+             dbus.service  1          reboot      /lib/a       everybody is on it\n\
+             init.scope    1          re-execute  /lib/a\n\
+             web.service   2          restart     /lib/a (+1)\n\
              3 process(es) of containers were left out\n\
              1 process(es) cannot be looked at: ask as root\n"
         );

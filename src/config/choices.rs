@@ -91,7 +91,7 @@ choices! {
         Require = "require",
     }
 
-    /// What becomes of packages that an update would bring anew.
+    /// What becomes of packages that an update would newly install.
     NewDependencies, "answer to new dependencies": {
         /// They are installed. The default.
         Allow = "allow",
@@ -143,12 +143,12 @@ choices! {
     OnFailure, "answer to a failed update": {
         /// It goes back to the packages from before. The default.
         RollBack = "roll-back",
-        /// It stays as it is until an admin mends it.
+        /// It stays as it is until an admin fixes it.
         Stay = "stay",
     }
 
     /// What becomes of a plan that could not be undone.
-    WithoutWayBack, "answer to a plan without a way back": {
+    WithoutWayBack, "answer to a plan without a rollback": {
         /// It is staged and applied all the same. The default.
         Allow = "allow",
         /// Staging fails, and names the packages.
@@ -163,7 +163,7 @@ choices! {
         Keep = "keep",
     }
 
-    /// Whether a snapshot of the root file system is the way back from a plan.
+    /// Whether a snapshot of the root file system is the rollback of a plan.
     Snapshot, "kind of snapshot": {
         /// It is not; the packages from before are. The default.
         Off = "off",

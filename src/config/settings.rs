@@ -333,7 +333,7 @@ pub struct Packages {
     pub without_way_back: WithoutWayBack,
     /// `old_kernels`: what becomes of kernels that nobody needs any more (default `remove`).
     pub old_kernels: OldKernels,
-    /// `snapshot`: whether a snapshot of the root is the way back (default `off`).
+    /// `snapshot`: whether a snapshot of the root is the rollback (default `off`).
     pub snapshot: Snapshot,
     /// `lock_wait`: how long other package managers are waited for before a transaction is refused
     /// (default 5m).
@@ -396,7 +396,7 @@ pub struct Containers {
     /// `pull`: images (glob `*`, as containers name them) that are pulled beforehand, where a running
     /// container names one by a tag (default none).
     pub pull: Vec<String>,
-    /// `update`: those of which containers are made anew from what was pulled, when the node holds a
+    /// `update`: those of which containers are recreated from what was pulled, when the node holds a
     /// slot (default none). They are pulled, too.
     pub update: Vec<String>,
 }

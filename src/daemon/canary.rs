@@ -110,10 +110,10 @@ pub(super) async fn ripe(
     Ok(Some((ripe, silent)))
 }
 
-/// A memory that cannot be read is none: then everything soaks anew.
+/// A memory that cannot be read is none: then everything soaks again.
 fn remembered(file: &Path, group: &str) -> Soaking {
     let known = state_file::read::<Soaking>(file, SCHEMA).unwrap_or_else(|error| {
-        warn!("every version soaks anew: {}", chain(&error));
+        warn!("every version soaks again: {}", chain(&error));
         None
     });
     known.filter(|known| known.group == group).unwrap_or_else(|| Soaking::new(group))

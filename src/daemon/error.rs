@@ -15,7 +15,7 @@ pub enum AgentError {
     /// The state file cannot be read or written.
     #[error("the agent's state cannot be kept")]
     State(#[from] StateFileError),
-    /// Who this node is cannot be told.
+    /// Who this node is cannot be determined.
     #[error("this node's identity cannot be read")]
     Node(#[from] NodeError),
     /// The boot id cannot be read.

@@ -144,7 +144,7 @@ pub struct SupplyDoc {
     pub kept_back: Vec<KeptBack>,
     /// What went wrong, if anything did.
     pub problem: Option<Verdict>,
-    /// A denied plan was offered, a reboot cannot be told, …
+    /// A denied plan was offered, a reboot cannot be determined, …
     pub also: Vec<Verdict>,
     /// More about what is staged; filled in by `rebootctl`.
     #[serde(default)]

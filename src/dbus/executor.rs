@@ -53,7 +53,7 @@ pub struct PlanDetails {
     pub slot: Option<Name>,
     /// Each of its packages, in its order.
     pub packages: Vec<PackageDetails>,
-    /// Those there is no way back from: package, version and why.
+    /// Those cannot roll back: package, version and why.
     pub without_way_back: Vec<String>,
     /// Packages of kernels that nobody needs, which are removed once it is confirmed.
     #[serde(default)]
@@ -73,11 +73,11 @@ pub struct PackageDetails {
     pub needed_by: Vec<String>,
     /// What it replaces is in use until a reboot.
     pub asks_for_reboot: bool,
-    /// How it would be gone back from; `None` when that is not known (any more).
+    /// How it would be rolled back; `None` when that is not known (any more).
     pub way_back: Option<Back>,
 }
 
-/// How a package would be gone back from.
+/// How a package would be rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "by")]
 pub enum Back {
@@ -135,7 +135,7 @@ pub enum ApplyReport {
 pub enum UndoReport {
     /// The node has exactly the packages it had before.
     Undone,
-    /// Nothing was changed: there is no way back, another package manager is at work, …
+    /// Nothing was changed: there is no rollback, another package manager is at work, …
     Impossible {
         /// Why.
         reason: String,

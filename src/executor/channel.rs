@@ -39,7 +39,7 @@ use crate::{
 /// Where the agent puts what it has fetched, on an installed system.
 pub const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
 
-/// Why what a release lets this node have cannot be told.
+/// Why what a release lets this node have cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     /// The channel.
@@ -331,7 +331,7 @@ pub fn against(
     Ok(places.recall()?.against(&source, now))
 }
 
-/// A plan is gone back from: its release is not tried again here.
+/// A plan is rolled back: its release is not tried again here.
 ///
 /// # Errors
 /// When that cannot be read or written.

@@ -59,7 +59,7 @@ pub struct Context {
     pub kexec: PathBuf,
     /// The file that says which name of an image a pull is moving.
     pub images: PathBuf,
-    /// The file that says which containers are made anew from newer images.
+    /// The file that says which containers are recreated from newer images.
     pub recreated: PathBuf,
     /// Where what is known of the release channel is.
     pub channel: channel::Places,

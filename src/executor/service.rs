@@ -329,9 +329,9 @@ impl Executor {
         let plan = plan_id(plan)?;
         let _turn = self.packages.lock().await;
         let program = done(own_unit::own_program())?;
-        // Nothing that is to be remembered stands in front of the way back.
+        // Nothing that is to be remembered stands in front of the rollback.
         let denied = done(channel::deny(&self.context.channel, &self.context.layout, &plan));
-        // What cannot be gone back from now keeps the node from being healthy, not the packages from going back.
+        // What cannot be rolled back now keeps the node from being healthy, not the packages from going back.
         let _ = done(recreate::verify(&self.context, true).await);
         let report = match packages(ImagePlan::of(&self.context.layout, &plan))? {
             Some(image) => done(image.undo(bus).await).map(|()| UndoReport::Undone)?,
@@ -470,7 +470,7 @@ impl Executor {
                 ties = self.ties.lock().await.ties(&self.context, &plan, &missing).await;
             }
             failing.extend(match packages(ImagePlan::of(&self.context.layout, &plan))? {
-                Some(image) => done(image.ails(or_undone))?,
+                Some(image) => done(image.problems(or_undone))?,
                 None => {
                     packages(apply::verify_installed(&self.context.layout, &plan, or_undone).await)?
                 }

@@ -294,7 +294,7 @@ async fn a_set_that_is_found_again_from_other_versions_is_not_applied_before_the
     let again = plan(&system).await;
     assert_eq!((&again.id, again.packages[0].from.as_deref()), (&first.id, Some("1.0.5")));
     let reason = refused(apply(&system, &again.id).await);
-    assert!(reason.contains("its way back leads to other versions"), "{reason}");
+    assert!(reason.contains("its rollback leads to other versions"), "{reason}");
     assert_eq!(system.versions(), before);
 
     let UndoReport::Impossible { reason } = undo(&system, &again.id).await else {

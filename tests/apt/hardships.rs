@@ -1,4 +1,4 @@
-//! The way back where it is hard: packages in each other's way, cut off, held, or not to be left.
+//! The rollback where it is hard: packages in each other's way, cut off, held, or not to be left.
 
 use std::fs;
 
@@ -74,7 +74,7 @@ async fn what_an_admin_has_installed_since_and_needs_the_update_is_in_the_way_an
     ]);
     system.apt(&["update"]);
     for (package, expected) in [
-        ("own", "is needed by own: apt would go back without alpha:all=1.0"),
+        ("own", "is needed by own: apt would roll back without alpha:all=1.0"),
         ("other", "other : Depends: delta"),
     ] {
         system.apt(&["install", package]);
@@ -246,7 +246,7 @@ async fn a_way_back_that_is_cut_off_is_gone_to_its_end_and_holds_outlive_it() {
     assert_eq!(known(&system), before);
 }
 
-/// The set is gone back from so often, cut off at another point each time.
+/// The set is rolled back so often, cut off at another point each time.
 const CUTS: u64 = 12;
 
 #[tokio::test]

@@ -90,7 +90,7 @@ async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() 
     assert!(reason.contains("Manually commit and restart"), "{reason}");
     plans::forget_result(&system.layout, &plan.id, Way::There).unwrap();
 
-    // dpkg dies in the middle, so apt runs twice; then a script fails, and the set is gone back from.
+    // dpkg dies in the middle, so apt runs twice; then a script fails, and the set is rolled back.
     keeper.run("commit");
     let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
     let reason = failed(report);
@@ -99,7 +99,7 @@ async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() 
     keeper.assert_clean("after a transaction that was cut off");
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!((system.read("etc/bad"), system.version("many")), ("1.0".into(), "ii 1.0".into()));
-    keeper.assert_clean("after the way back");
+    keeper.assert_clean("after the rollback");
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn a_read_only_usr_that_apt_opens_is_opened_for_every_way() {
     usr.assert_closed("after a transaction that was cut off");
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!((system.version("app"), system.version("many")), ("ii 1.1".into(), "ii 1.0".into()));
-    usr.assert_closed("after the way back");
+    usr.assert_closed("after the rollback");
 }
 
 /// What DKMS says when a module does not build, and its status.

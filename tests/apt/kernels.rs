@@ -86,7 +86,7 @@ async fn what_a_plan_says_will_go_goes_once_it_is_confirmed_and_nothing_else() {
     assert_eq!(goes(&system, &plan).await, of(&[1]));
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 
-    // As long as the update may be gone back from, all stay.
+    // As long as the update may be rolled back, all stay.
     assert!(!old_kernels::confirm(layout).unwrap(), "which kernel was before is not known");
     assert!(old_kernels::confirm(layout).unwrap());
     remove(&system).await.unwrap();

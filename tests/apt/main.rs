@@ -77,7 +77,7 @@ async fn apply(system: &System, id: &PlanId) -> ApplyReport {
     attempt(system, id, Way::There).await.into()
 }
 
-/// The same for the way back.
+/// The same for the rollback.
 async fn undo(system: &System, id: &PlanId) -> UndoReport {
     attempt(system, id, Way::Back).await.into()
 }

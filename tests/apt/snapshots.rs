@@ -1,4 +1,4 @@
-//! A snapshot of a real btrfs root as the way back. Needs btrfs-progs.
+//! A snapshot of a real btrfs root as the rollback. Needs btrfs-progs.
 
 use std::{
     collections::BTreeMap,
@@ -144,9 +144,9 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
     // Until the next boot nothing has changed, and that is said.
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert!(is_pending(system).await);
-    let ails = verify_installed(&system.layout, &plan.id, true).await.unwrap();
-    assert_eq!(ails.len(), 1, "{ails:?}");
-    assert!(ails[0].contains("has to reboot"), "{ails:?}");
+    let problems = verify_installed(&system.layout, &plan.id, true).await.unwrap();
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(problems[0].contains("has to reboot"), "{problems:?}");
 
     disk.boots();
     assert_eq!(system.versions(), versions);
@@ -155,8 +155,8 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
     assert!(!system.root().join("etc/since").exists());
     assert_eq!(system.read("var/lib/lockkeeper/state.json"), "the agent's");
     assert!(!is_pending(system).await);
-    let ails = verify_installed(&system.layout, &plan.id, true).await.unwrap();
-    assert!(ails.is_empty(), "{ails:?}");
+    let problems = verify_installed(&system.layout, &plan.id, true).await.unwrap();
+    assert!(problems.is_empty(), "{problems:?}");
     // What was written since can still be had.
     let aside = node.snapshot(&plan.id).with_file_name("aside");
     assert_eq!(fs::read_to_string(aside.join("etc/since")).unwrap(), "written since");
@@ -178,7 +178,7 @@ async fn what_a_failed_update_has_left_is_gone_with_its_root() {
     assert_eq!(undo(system, &plan.id).await, UndoReport::Undone);
     disk.boots();
     assert_eq!(system.version("beta"), "ii 1.0");
-    // The packages' way back cannot do this.
+    // The packages' rollback cannot do this.
     assert!(!system.root().join("etc/data").exists());
 }
 

@@ -119,7 +119,7 @@ async fn a_full_boot_keeps_a_kernel_back_and_nothing_else() {
     assert_eq!((again.plan, again.kept_back), (report.plan, report.kept_back));
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 
-    // What has the initial RAM disk made anew needs room for a second one.
+    // What has the initial RAM disk recreated needs room for a second one.
     let ramdisk = Package::new("udev", "1.2").script("postinst", "# update-initramfs -u");
     archive.publish(&[ramdisk]);
     system.apt(&["update"]);
@@ -202,7 +202,7 @@ async fn where_not_all_fits_security_updates_come_first_and_small_ones_before_la
     assert_eq!(kept(&report), ["large: space", "middle: space"]);
 }
 
-/// Is there a way back from all packages of a plan?
+/// Is there a rollback of all packages of a plan?
 fn is_secured(layout: &Layout, plan: &Plan) -> bool {
     plans::way_back(layout, &plan.id).unwrap().unwrap().missing().is_empty()
 }

@@ -1,4 +1,4 @@
-//! The way back: from every state a plan can leave behind to exactly what was there before.
+//! The rollback: from every state a plan can leave behind to exactly what was there before.
 
 use std::fs;
 
@@ -90,7 +90,7 @@ async fn every_maintainer_script_that_fails_is_survived() {
         let system = System::with(&archive, &["bad", "good"]);
         let before = known(&system);
         let bad = Package::new("bad", "1.1").script(script, body);
-        // A failing prerm or postrm shows only on the way back.
+        // A failing prerm or postrm shows only in the rollback.
         let also = if script.ends_with("inst") { "true" } else { "exit 1" };
         let bad = if script == "postinst" { bad } else { bad.script("postinst", also) };
         archive.publish(&[bad, Package::new("good", "1.1").field("Depends", "bad (>= 1.1)")]);
@@ -176,7 +176,7 @@ async fn a_plan_without_a_way_back_is_not_staged_where_such_plans_are_not_wanted
     let error = stage(&system.layout, &plan.id, WithoutWayBack::Refuse).await.unwrap_err();
     assert_eq!(error.kind(), "no-way-back");
     let text = error.to_string();
-    assert!(text.starts_with("there is no way back from alpha 1.0: "), "{text}");
+    assert!(text.starts_with("cannot roll back alpha 1.0: "), "{text}");
     assert!(!text.contains("beta"), "{text}");
     assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
 

@@ -168,7 +168,7 @@ async fn a_key_that_was_changed_signs_nothing_any_more() {
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0"]);
     fs::write(&stolen, &honest).unwrap();
     lab.refused(Reason::Rollback).await;
-    // The root names another key, and the numbers begin anew.
+    // The root names another key, and the numbers begin again.
     let (id, key) = public(&new);
     let root = lab.metadata("2.root.json");
     fs::copy(lab.metadata("1.root.json"), &root).unwrap();

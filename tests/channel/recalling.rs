@@ -61,8 +61,8 @@ async fn nodes_go_back_from_what_was_recalled_with_a_way_back_and_from_nothing_e
     assert_eq!(next(folder, "stable", Some("2028.6.0")).await, None, "they stay");
     assert_eq!(next(folder, "stable", Some("2028.2.0")).await.as_deref(), Some("2028.2.1"));
     let shown = done(folder, &["show"]).await;
-    let line = "recalled: it eats disks, nodes that run it go back to 2028.1.0\n";
-    assert!(shown.contains(line) && shown.matches("go back").count() == 1, "{shown}");
+    let line = "recalled: it eats disks, nodes that run it roll back to 2028.1.0\n";
+    assert!(shown.contains(line) && shown.matches("roll back").count() == 1, "{shown}");
 }
 
 #[tokio::test]

@@ -182,8 +182,8 @@ fn every_state_of_etcd_has_its_finding() {
         assert_eq!(codes(&findings), [code], "{findings:?}");
         assert_eq!(findings[0].severity, severity, "{code}");
         assert!(findings[0].text.contains(says), "{findings:?}");
-        let mended = !findings[0].commands.is_empty();
-        assert!(mended || severity == Note, "{code} says nothing to do");
+        let fixed = !findings[0].commands.is_empty();
+        assert!(fixed || severity == Note, "{code} says nothing to do");
     }
     assert_eq!(codes(&found(endpoint(Ok(0xa1)))), [""; 0]);
 }

@@ -120,7 +120,7 @@ fn nothing_is_left_without_an_answer_to_come_or_a_time_to_act() {
     each_restart(|row, name, _, result| check(row, name, result));
 }
 
-/// A restart orders the running effect anew; only its counters tell.
+/// A restart orders the running effect again; only its counters tell.
 fn without_counters(step: &Step) -> (State, Vec<&'static str>) {
     let mut state = step.state.clone();
     state.next_effect = 0;

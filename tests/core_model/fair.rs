@@ -11,7 +11,7 @@ const ROUNDS: usize = 400;
 pub type Good = HashSet<u64>;
 
 /// Lets everything that is not bad luck happen, round after round, until nothing changes any more;
-/// then lets an admin mend and resume. In the end all is quiet and every slot is free.
+/// then lets an admin fix and resume. In the end all is quiet and every slot is free.
 pub fn ends_well(mut world: World, setup: &Setup, good: &mut Good) -> Outcomes<()> {
     world.budget = 0;
     let mut trail = Vec::new();

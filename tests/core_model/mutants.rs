@@ -218,7 +218,7 @@ fn a_store_that_admits_to_a_halted_group_is_found() {
         Ok(Slots { halt: slots.halt.clone(), ..admitted })
     }
     let wrong = Rules { admit: deaf, ..Rules::real() };
-    // The first node gives its slot back once it is mended; only the halt stops the second.
+    // The first node gives its slot back once it is fixed; only the halt stops the second.
     let scope = Scope { nodes: 2, releases: releases(false, true), ..Scope::default() };
     let found = found_out(wrong, &scope);
     assert!(found.contains("bad release"), "{found}");

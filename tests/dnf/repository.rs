@@ -130,7 +130,7 @@ impl Repository {
         run(Command::new("createrepo_c").arg("--quiet").arg(self.tree()));
     }
 
-    /// Says of a package's version that it mends a security problem.
+    /// Says of a package's version that it fixes a security problem.
     pub fn advise(&self, name: &str, version: &str) {
         let file = format!("{name}-{version}-1.noarch.rpm");
         let text = format!(

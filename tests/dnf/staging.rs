@@ -31,7 +31,7 @@ use crate::{
 async fn what_is_staged_can_be_described_and_is_gone_when_confirmed() {
     let repository = Repository::with(&[Package::new("alpha", "1")]);
     let system = System::with(&repository, &["alpha"]);
-    let entries = "* Thu Jan 01 2026 Lab <lab@example.com> - 2-1\n- mended\n\n\
+    let entries = "* Thu Jan 01 2026 Lab <lab@example.com> - 2-1\n- fixed\n\n\
                    * Wed Dec 31 2025 Lab <lab@example.com> - 1-1\n- begun";
     repository.add(&[
         Package::new("alpha", "2").tag("Requires: engine").changelog(entries),
@@ -45,7 +45,7 @@ async fn what_is_staged_can_be_described_and_is_gone_when_confirmed() {
     assert!(details.without_way_back.is_empty());
     let news = changelogs(&system.layout, &plan.id, "alpha").await.unwrap();
     let text = news[0].text.clone().unwrap();
-    assert!(text.contains("- mended") && !text.contains("- begun"), "{text}");
+    assert!(text.contains("- fixed") && !text.contains("- begun"), "{text}");
 
     confirm(&system.layout, &plan.id).unwrap();
     assert!(!plans::is_staged(&system.layout, &plan.id));
@@ -114,7 +114,7 @@ async fn what_a_server_lists_and_has_lost_is_named_and_what_it_has_is_staged() {
         Outcome::Refused { reason } => reason,
         other => panic!("not refused: {other:?}"),
     };
-    assert_eq!(reason, "there is no way back from beta-2-1.noarch");
+    assert_eq!(reason, "cannot roll back beta-2-1.noarch");
     assert_eq!(system.packages(), names(["alpha-2-1", "beta-2-1"]));
 }
 
@@ -150,7 +150,7 @@ async fn an_earlier_version_that_no_repository_has_comes_from_dnfs_cache_if_it_i
     let (alpha, beta) = (cached("alpha-1-1.noarch.rpm"), cached("beta-1-1.noarch.rpm"));
     repository.publish(&["alpha", "beta"].map(|name| Package::new(name, "2")));
     let good = fs::read(&beta).unwrap();
-    // Another package is no way back to this one, whatever it is called.
+    // Another package is no rollback to this one, whatever it is called.
     fs::copy(&alpha, &beta).unwrap();
     let plan = staged(&system).await;
     let missing = describe(&system.layout, &plan.id).await.unwrap().without_way_back;

@@ -123,7 +123,7 @@ async fn a_set_found_again_from_other_versions_is_not_applied_with_the_way_back_
     let again = check(&system.layout).await.unwrap().plan.unwrap();
     assert_eq!(again.id, first.id);
     let reason = refused(apply(&system, &again.id).await);
-    assert!(reason.contains("its way back leads to other versions"), "{reason}");
+    assert!(reason.contains("its rollback leads to other versions"), "{reason}");
     assert_eq!(system.packages(), before);
 }
 
@@ -233,8 +233,8 @@ async fn a_transaction_cut_off_by_a_power_cut_is_finished_offline_at_the_second_
     until_half_way(&system).await;
     dnf.kill().unwrap();
     dnf.wait().unwrap();
-    let ails = verify_installed(&system.layout, &plan.id, false).await.unwrap();
-    assert!(ails.contains(&"alpha is installed twice: 1-1, 2-1".to_owned()), "{ails:?}");
+    let problems = verify_installed(&system.layout, &plan.id, false).await.unwrap();
+    assert!(problems.contains(&"alpha is installed twice: 1-1, 2-1".to_owned()), "{problems:?}");
 
     fs::remove_file(system.root().join("hold")).unwrap();
     assert_eq!(apply(&system, &plan.id).await, Outcome::Complete);

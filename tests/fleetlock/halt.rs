@@ -42,7 +42,7 @@ fn halt(by: &str, for_secs: Option<u64>) -> Change {
 }
 
 fn change(op: AdminOp) -> Change {
-    Change { op, by: "an admin on web-b".to_owned(), reason: "mended".to_owned() }
+    Change { op, by: "an admin on web-b".to_owned(), reason: "fixed".to_owned() }
 }
 
 async fn seen(agent: &SlotStore) -> SlotsView {

@@ -487,7 +487,7 @@ async fn a_node_hears_that_etcd_has_lost_what_it_told() {
         }
     })
     .await;
-    // As an etcd that was set up anew: it knows neither the lease nor the record.
+    // As an etcd that was set up again: it knows neither the lease nor the record.
     let all = etcd_client::DeleteOptions::new().with_prefix();
     client.clone().delete(PREFIX, Some(all)).await.unwrap();
     client.clone().lease_revoke(lease).await.unwrap();

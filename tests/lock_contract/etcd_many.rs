@@ -31,7 +31,7 @@ async fn a_long_history_and_a_large_fleet_are_read_to_their_end() {
     let entries =
         (0..5000).map(|i| (format!("{PREFIX}/groups/default/history/{i:020}"), now.clone()));
     let records = (0..5000).map(|i| (format!("{PREFIX}/nodes/{i:05}"), record.clone()));
-    // Its lease has begun anew with some leader, and it is still there.
+    // Its lease has begun again with some leader, and it is still there.
     let forgotten = [(format!("{PREFIX}/groups/default/history/0"), old)];
     put(&bench, entries.chain(records).chain(forgotten)).await;
     assert_eq!(store.store.history("default").await.unwrap().len(), 5000);

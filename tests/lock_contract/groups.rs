@@ -212,7 +212,7 @@ pub async fn an_overdue_mark_is_made_once_and_only_on_this_very_holder(bench: Be
     assert!(matches!(refused, Err(StoreError::Refused(_))), "an overdue holder still counts");
     release(&lock, "a").await;
     acquire(&lock, "a").await;
-    assert!(!lock.view().await.unwrap().slots.holders[0].overdue, "the next stay begins anew");
+    assert!(!lock.view().await.unwrap().slots.holders[0].overdue, "the next stay begins again");
 }
 
 pub async fn every_group_that_was_used_is_known(bench: Bench) {

@@ -26,7 +26,7 @@ impl Lane {
                 self.tally.count(told(who, how));
                 self.spoil(&[member], how);
                 sleep(accident.lasts).await;
-                self.mend(&[member], how);
+                self.fix(&[member], how);
             }
             What::Quorum(how) => {
                 let leader = self.member(Who::Leader).await;
@@ -34,7 +34,7 @@ impl Lane {
                 self.tally.count("quorum lost");
                 self.spoil(&two, how);
                 sleep(accident.lasts).await;
-                self.mend(&two, how);
+                self.fix(&two, how);
             }
             What::SlowDisk(who, by) => {
                 let member = self.member(who).await;
@@ -69,7 +69,7 @@ impl Lane {
         }
     }
 
-    fn mend(&mut self, members: &[usize], how: How) {
+    fn fix(&mut self, members: &[usize], how: How) {
         for &member in members {
             match how {
                 How::Killed => self.cluster.restart(member),

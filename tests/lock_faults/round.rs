@@ -50,7 +50,7 @@ pub async fn run(lane: &mut Lane, seed: u64) -> Result<(), String> {
     });
     let mut roads = Vec::new();
     let lived = timeout(BOUND * 2, live(lane, &scene, &mut roads)).await.unwrap_or_else(|_| {
-        Err(format!("the accidents do not end: not everything was mended {:?} later", BOUND * 2))
+        Err(format!("the accidents do not end: not everything was fixed {:?} later", BOUND * 2))
     });
     let trace = whole_trace(lane, &scene.prefix).await;
     drop(roads);
@@ -84,7 +84,7 @@ async fn live(
     }
     all.spawn(admin.act(scene.plan.admin.clone()));
     lane.accidents(&scene.prefix, &scene.plan.accidents).await;
-    let mended = Instant::now();
+    let fixed = Instant::now();
     let everybody = async {
         while let Some(done) = all.join_next().await {
             roads.extend(done.map_err(|e| format!("a task panicked: {e}"))??);
@@ -93,8 +93,8 @@ async fn live(
     };
     timeout(BOUND, everybody)
         .await
-        .unwrap_or_else(|_| Err(format!("somebody still waits {BOUND:?} after all is mended")))?;
-    let afterwards = mended.elapsed();
+        .unwrap_or_else(|_| Err(format!("somebody still waits {BOUND:?} after all is fixed")))?;
+    let afterwards = fixed.elapsed();
     lane.cluster.ready().await;
     Ok(afterwards)
 }

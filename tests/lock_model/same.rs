@@ -6,7 +6,7 @@ use crate::store::{Group, Write};
 use crate::world::{At, World};
 
 impl World {
-    /// The same world with revisions and leases numbered anew, in order.
+    /// The same world with revisions and leases renumbered, in order.
     #[must_use]
     pub fn canonical(mut self) -> Self {
         let (mut revisions, mut leases) = (BTreeSet::new(), BTreeSet::new());

@@ -36,7 +36,7 @@ pub fn image(version: u32, bad: bool) -> Release {
 pub struct Machine {
     /// Which boot this is.
     pub boot: u32,
-    /// How often userspace has started anew in it.
+    /// How often userspace has restarted in it.
     pub soft: u32,
     /// `CLOCK_BOOTTIME`, in milliseconds.
     pub mono: u64,
@@ -58,7 +58,7 @@ pub struct Machine {
     pub cut_short: bool,
     /// The unit ended badly, and says so whenever it is asked.
     pub unit_failed: bool,
-    /// The unit of the way back runs. It does not end with the agent either.
+    /// The unit of the rollback runs. It does not end with the agent either.
     pub undoing: bool,
     /// It ended badly, and says so whenever it is asked.
     pub undo_failed: bool,
@@ -78,8 +78,8 @@ pub struct Machine {
     pub up: bool,
     /// Something is not healthy for now.
     pub sick: bool,
-    /// An admin has mended what was wrong with a bad release.
-    pub mended: bool,
+    /// An admin has fixed what was wrong with a bad release.
+    pub fixed: bool,
     /// We have disturbed the machine, and not seen it healthy since: it is down.
     pub down: bool,
     /// "Draining" is published.
@@ -120,7 +120,7 @@ impl Machine {
             record: false,
             up: true,
             sick: false,
-            mended: false,
+            fixed: false,
             down: false,
             draining: false,
             drained: false,
@@ -140,7 +140,7 @@ impl Machine {
             ),
             ("the system from before does not run yet", self.given_up),
             ("the workload does not run", !self.up),
-            ("something is not healthy", self.sick || (on_bad && !self.mended)),
+            ("something is not healthy", self.sick || (on_bad && !self.fixed)),
             (
                 "the plan is not installed",
                 plan.is_some_and(|id| self.installed < version(releases, id) && !self.rolled_back),
@@ -191,7 +191,7 @@ impl Machine {
         }
     }
 
-    /// Userspace starts anew; the kernel, its clock, and what only a kernel ends stay.
+    /// Userspace starts again; the kernel, its clock, and what only a kernel ends stay.
     pub fn boots_softly(&mut self, helped: bool) {
         self.soft += 1;
         self.needs_reboot &= !helped;
@@ -235,7 +235,7 @@ impl Machine {
     }
 
     /// An admin repairs the machine by hand.
-    pub fn mend(&mut self, releases: &[Release], plan: Option<&PlanId>) {
+    pub fn fix(&mut self, releases: &[Release], plan: Option<&PlanId>) {
         if let Some(id) = plan {
             self.installed = self.installed.max(version(releases, id));
         }
@@ -245,7 +245,7 @@ impl Machine {
         self.undo_failed = false;
         self.sick = false;
         self.up = true;
-        self.mended = true;
+        self.fixed = true;
     }
 
     /// Carries out what concerns this machine alone, as it should be. `None`: not yet, or not ours.

@@ -197,7 +197,7 @@ pub fn boot(node: &mut Node) {
     }
 }
 
-/// What a dead agent's state says of its effects matters no more: each is ordered anew.
+/// What a dead agent's state says of its effects matters no more: each is ordered again.
 pub fn dead(state: &mut State) {
     state.task = Task::Due;
     state.supply.task = SupplyTask::Idle;

@@ -178,7 +178,7 @@ pub enum Action {
     Resume,
     /// An admin changes the number of slots.
     SetMax(u32),
-    /// An admin mends a node whose update failed.
+    /// An admin fixes a node whose update failed.
     Mend(usize),
     /// The lock store goes or comes.
     Store(bool),
@@ -201,7 +201,7 @@ pub enum Spoil {
     Blocked,
     /// A hook says no.
     Hook,
-    /// It cannot be told.
+    /// It cannot be determined.
     Unknown,
 }
 

@@ -24,7 +24,7 @@ pub struct Systemd {
     jobs: u32,
     /// Names that `ResetFailedUnit` was called with.
     pub reset: Arc<Mutex<Vec<String>>>,
-    /// How often userspace has started anew; `None`: a systemd that does not say.
+    /// How often userspace has restarted; `None`: a systemd that does not say.
     pub soft_reboots: Option<u32>,
 }
 

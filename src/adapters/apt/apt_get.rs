@@ -69,7 +69,7 @@ pub fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Command {
             ("APT::Sandbox::User", "root".to_owned()),
             // A release the admin prefers does not exist here, and apt would refuse to run.
             ("APT::Default-Release", String::new()),
-            // The way back removes what the update has brought, and the update what its plan says.
+            // The rollback removes what the update has brought, and the update what its plan says.
             ("APT::Get::Remove", "true".to_owned()),
             ("APT::Solver::RemoveManual", "true".to_owned()),
             ("APT::Get::Show-User-Simulation-Note", "false".to_owned()),

@@ -15,7 +15,7 @@ const NO_KEY: [&str; 5] = [
     "No good signature",
 ];
 
-/// A sentence for each thing that can be mended.
+/// A sentence for each thing that can be fixed.
 pub(super) async fn about(layout: &Layout, said: &str) -> Vec<String> {
     let found = if NO_KEY.iter().any(|words| said.contains(words)) {
         unreadable_keys(layout).await

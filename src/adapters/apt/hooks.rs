@@ -19,7 +19,7 @@ pub(super) async fn around(
     let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
     let known = program::program(layout, "apt-config").args(dump).output().await;
     let known = known.unwrap_or_else(|error| {
-        // The way back does not need apt.
+        // The rollback does not need apt.
         tracing::warn!("apt's hooks are not known: {}", chain(&error));
         String::new()
     });

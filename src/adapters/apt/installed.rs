@@ -173,11 +173,11 @@ pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
     plan.packages.iter().filter_map(lack).chain(plan.removes.iter().filter_map(stays)).collect()
 }
 
-/// What ails the packages of a plan that was installed, or tried: empty when each is complete at the
-/// plan's version or a newer one (an admin may have mended it forwards); with `or_undone` also when
+/// What is wrong with the packages of a plan that was installed, or tried: empty when each is complete at the
+/// plan's version or a newer one (an admin may have fixed it forwards); with `or_undone` also when
 /// all are complete at what they were before.
 #[must_use]
-pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
+pub fn problems(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
     let complete = |wanted: &PackageChange| find(installed, wanted).filter(|p| p.is_complete());
     let undone = plan.packages.iter().all(|wanted| match &wanted.from {
         Some(from) => complete(wanted).is_some_and(|have| have.version == *from),
@@ -193,11 +193,11 @@ pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String
         return Vec::new();
     }
     let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
-    let mut ails = Plan::new(rest).map_or_else(Vec::new, |rest| lacks(&rest, installed));
+    let mut problems = Plan::new(rest).map_or_else(Vec::new, |rest| lacks(&rest, installed));
     // What was removed may have been installed again since.
     let half = plan.removes.iter().filter_map(|going| there(installed, going));
-    ails.extend(half.filter(|have| have.is_broken()).map(Installed::sentence));
-    ails
+    problems.extend(half.filter(|have| have.is_broken()).map(Installed::sentence));
+    problems
 }
 
 /// `name:arch=version`, which apt takes for one package and no other.
@@ -223,18 +223,18 @@ mod tests {
     #[test]
     fn a_node_is_mended_forwards_or_by_undoing_all() {
         let plan = plan(&["a", "b"]);
-        let ails = |a: &str, b: &str| {
+        let problems = |a: &str, b: &str| {
             let text = format!("a\tall\t{a}\tinstalled\tok\t1\nb\tall\t{b}\tinstalled\tok\t1\n");
-            super::ails(&plan, &parse(&text).unwrap(), true)
+            super::problems(&plan, &parse(&text).unwrap(), true)
         };
-        assert!(ails("2", "2").is_empty());
-        assert!(ails("2", "2.1").is_empty());
-        assert!(ails("1", "1").is_empty());
-        assert_eq!(ails("1", "2"), ["a is at 1, not 2"]);
+        assert!(problems("2", "2").is_empty());
+        assert!(problems("2", "2.1").is_empty());
+        assert!(problems("1", "1").is_empty());
+        assert_eq!(problems("1", "2"), ["a is at 1, not 2"]);
         let broken = parse("a\tall\t2\thalf-configured\tok\t1\nb\tall\t2\tinstalled\tok\t1\n");
-        assert_eq!(super::ails(&plan, &broken.unwrap(), true).len(), 1);
+        assert_eq!(super::problems(&plan, &broken.unwrap(), true).len(), 1);
         let before = parse("a\tall\t1\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n").unwrap();
-        assert_eq!(super::ails(&plan, &before, false).len(), 2);
+        assert_eq!(super::problems(&plan, &before, false).len(), 2);
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     if repair::is_needed(layout).await? {
         repair::configure(layout, &log.file).await?;
     }
-    // A plan that is not confirmed may have to be gone back from.
+    // A plan that is not confirmed may have to be rolled back.
     if plans::all(layout)?.iter().any(|id| plans::is_needed(layout, id)) {
         return Ok(());
     }

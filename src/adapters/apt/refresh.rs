@@ -192,7 +192,7 @@ pub fn notes(layout: &Layout) -> Vec<Verdict> {
     let long = silent.sources.values().filter(|silence| silence.is_long());
     let note = |Silence { since, entry: (file, _), why }: &Silence| {
         let text = format!(
-            "a source of packages is passed over, and updates go on without it: {why}: mend it, or remove \
+            "a source of packages is skipped, and updates go on without it: {why}: fix it, or remove \
              it from {file}"
         );
         Verdict::new(Word::SourceSilent, text).since(*since)

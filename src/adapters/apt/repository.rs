@@ -1,6 +1,6 @@
 //! A stage as apt sees it: a flat repository with an index, pins and a source of its own.
 //!
-//! Everything but the .debs is derived from the plan and the .debs, and written anew before each
+//! Everything but the .debs is derived from the plan and the .debs, and rewritten before each
 //! use: what the debs' digests vouch for is all there is to trust.
 
 use std::{

@@ -20,7 +20,7 @@ use crate::{
 
 /// The plan the private lists give now, by these rules, as far as there is room for it. Holds and pins of the
 /// system are respected; nothing is ever replaced by an older version. `secured`: there must be room for the
-/// way back, too.
+/// rollback, too.
 pub async fn resolve(
     layout: &Layout,
     rules: &Rules,

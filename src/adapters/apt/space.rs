@@ -38,7 +38,7 @@ const FILES_OF_STAGE: u64 = 40;
 /// What one package takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Size {
-    /// Its archive, and that of the version it replaces where the way back must be secured.
+    /// Its archive, and that of the version it replaces where the rollback must be secured.
     archives: u64,
     /// Unpacked.
     new: u64,
@@ -50,7 +50,7 @@ struct Size {
     is_new: bool,
     /// It carries a kernel.
     kernel: bool,
-    /// It has the initial RAM disk made anew.
+    /// It has the initial RAM disk recreated.
     ramdisk: bool,
 }
 
@@ -111,7 +111,7 @@ impl Load {
 }
 
 /// Refuses a plan that would run a file system full: archives to download (into `state`), growth of
-/// the system, kernels in /boot; each with something to spare. `earlier`: bytes that the way back takes.
+/// the system, kernels in /boot; each with something to spare. `earlier`: bytes that the rollback takes.
 pub async fn check(layout: &Layout, plan: &Plan, earlier: u64) -> Result<(), AptError> {
     match lack(layout, plan, earlier).await? {
         None => Ok(()),
@@ -150,7 +150,7 @@ pub async fn no_room_for_way_back(layout: &Layout, lack: &Lack) -> String {
 
 /// The packages of a plan that there is no room for, each with the reason, `most` at most: what is left out
 /// may take others with it. Security updates come before others, and small ones before large ones.
-/// `secured`: the way back must have room, too.
+/// `secured`: the rollback must have room, too.
 pub(super) async fn too_much(
     layout: &Layout,
     plan: &Plan,

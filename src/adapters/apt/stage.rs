@@ -13,13 +13,13 @@ use crate::{
     core::packages::plan::{PackageChange, Plan, Removal},
 };
 
-/// Are the stage of a plan and the way back from it as they were made?
+/// Are the stage of a plan and the rollback of it as they were made?
 pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
     repository::verify(&Repository::stage(layout, plan)).await.is_ok()
         && way_back::is_secured(layout, plan).await
 }
 
-/// Fills the stage of a plan, and secures the way back from it, if there is room for that as well.
+/// Fills the stage of a plan, and secures the rollback of it, if there is room for that as well.
 pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let earlier = way_back::begin(layout, plan).await?;
     if space::lack(layout, plan, earlier.bytes()).await?.is_some() {

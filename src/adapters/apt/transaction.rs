@@ -115,7 +115,7 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
 }
 
 /// The first package that has neither the version it had when the plan was made nor the plan's: the
-/// way back would not lead to what was there before. One that is not complete is none of them.
+/// rollback would not lead to what was there before. One that is not complete is none of them.
 fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<String> {
     let mut removes = plan.removes.iter().filter_map(|going| {
         let now = installed::there(have, going).filter(|have| have.is_complete())?;

@@ -9,7 +9,7 @@ use crate::adapters::layout::Layout;
 /// It only looks.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The sentence about it. What cannot be told, it says itself when dpkg is about to begin.
+/// The sentence about it. What cannot be determined, it says itself when dpkg is about to begin.
 pub(super) async fn against(layout: &Layout) -> Option<String> {
     let settings = fs::read_to_string(layout.at("etc/etckeeper/etckeeper.conf")).ok()?;
     if !refuses(&settings) {

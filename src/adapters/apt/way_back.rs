@@ -1,4 +1,4 @@
-//! The way back from a plan: what is installed now, secured before anything is applied.
+//! The rollback of a plan: what is installed now, secured before anything is applied.
 //!
 //! An archive keeps only its newest version of most packages, so the earlier one must be had while
 //! the plan is staged: from the archive if it still has it, else put together again from what is
@@ -81,7 +81,7 @@ pub async fn begin(layout: &Layout, plan: &Plan) -> Result<Survey, AptError> {
     Ok(Survey { linked, ..survey })
 }
 
-/// Writes down that there is no way back from a plan, and why.
+/// Writes down that cannot roll back a plan, and why.
 pub async fn leave_out(
     layout: &Layout,
     plan: &Plan,
@@ -93,14 +93,14 @@ pub async fn leave_out(
     write(layout, plan, &survey.have, Err(why)).await
 }
 
-/// Secures the way back from a plan, durably. What cannot be had is written down, and no error.
+/// Secures the rollback of a plan, durably. What cannot be had is written down, and no error.
 pub async fn secure(layout: &Layout, plan: &Plan, survey: &Survey) -> Result<(), AptError> {
     let archived = fetch(layout, &plan.id, survey).await?;
     write(layout, plan, &survey.have, Ok(&archived)).await
 }
 
-/// Writes the way back from a plan down, durably. `archived`: the archive's packages that are there, or why
-/// there is to be no way back.
+/// Writes the rollback of a plan down, durably. `archived`: the archive's packages that are there, or why
+/// there is to be no rollback.
 async fn write(
     layout: &Layout,
     plan: &Plan,
@@ -130,7 +130,7 @@ async fn write(
                 );
             }
             How::Missing { version, why } => {
-                tracing::warn!("there is no way back to {} {version}: {why}", earlier.name);
+                tracing::warn!("cannot roll back to {} {version}: {why}", earlier.name);
             }
             How::Archive { .. } | How::Remove { .. } => {}
         }
@@ -221,7 +221,7 @@ async fn replaced(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError>
     Ok(replaced.into_iter().filter(of_plan).collect())
 }
 
-/// Is the way back from a staged plan as it was secured, and still the way to what is installed?
+/// Is the rollback of a staged plan as it was secured, and still the way to what is installed?
 pub async fn is_secured(layout: &Layout, plan: &Plan) -> bool {
     let Ok(Some(back)) = plans::way_back(layout, &plan.id) else { return false };
     if !back.is_of(plan) {

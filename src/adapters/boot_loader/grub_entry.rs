@@ -1,4 +1,4 @@
-//! One entry of GRUB's menu, read so that nothing in it is passed over: every command is one of those
+//! One entry of GRUB's menu, read so that nothing in it is skipped: every command is one of those
 //! that `grub-mkconfig` writes, and every word is plain.
 
 /// What an entry starts, in GRUB's own words.

@@ -44,7 +44,7 @@ pub struct Start {
 }
 
 /// All that the boot loader would start next, of files that are root's alone. An error says in words why
-/// that cannot be told.
+/// that cannot be determined.
 pub fn next_start(layout: &Layout) -> Result<Start, String> {
     match variable(layout, "LoaderInfo") {
         Some(loader) if loader.starts_with("systemd-boot") => start_of_systemd_boot(layout),
@@ -137,12 +137,14 @@ pub fn is_uefi(layout: &Layout) -> bool {
 /// Does the firmware start only what is signed (Secure Boot)?
 ///
 /// # Errors
-/// In words, when that cannot be told.
+/// In words, when that cannot be determined.
 pub fn is_secure_boot(layout: &Layout) -> Result<bool, String> {
     let folder = layout.at(VARIABLES);
     let is_read = fs::read_dir(&folder).is_ok_and(|mut all| all.next().is_some());
     if is_uefi(layout) && !is_read {
-        return Err("whether Secure Boot is on cannot be told: efivarfs is not mounted".to_owned());
+        return Err(
+            "whether Secure Boot is on cannot be determined: efivarfs is not mounted".to_owned()
+        );
     }
     // Four bytes of attributes come first. Firmware without that variable knows no Secure Boot.
     let value = fs::read(folder.join(format!("SecureBoot-{FIRMWARE}")));

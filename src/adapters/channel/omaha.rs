@@ -211,7 +211,7 @@ impl Client {
         Response::parse(&answer, &server.with.app).map_err(|why| format!("{}: {why}", server.url))
     }
 
-    /// What is remembered of this server. What cannot be read is made anew with the next offer.
+    /// What is remembered of this server. What cannot be read is recreated with the next offer.
     fn recall(&self, with: &With) -> Option<Course> {
         let course = state_file::read::<Course>(&self.path, SCHEMA).unwrap_or_else(|error| {
             warn!("what the server that paces has offered is forgotten: {}", chain(&error));

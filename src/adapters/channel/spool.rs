@@ -29,7 +29,7 @@ pub struct Spool<T> {
     inner: T,
     /// Nothing is taken from the folder.
     anew: bool,
-    /// What was asked for: the text, where it has come anew.
+    /// What was asked for: the text, where it has come again.
     seen: Arc<Mutex<BTreeMap<String, Option<Vec<u8>>>>>,
 }
 

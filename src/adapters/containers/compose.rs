@@ -1,4 +1,4 @@
-//! Services of Compose: by which files a container was made, and having it made anew by them.
+//! Services of Compose: by which files a container was made, and having it recreated by them.
 
 use std::{
     collections::HashMap,
@@ -86,7 +86,7 @@ pub async fn would_be_the_same(
     }
 }
 
-/// Has the containers of a service made anew, where they would be others now; nothing else of the project
+/// Has the containers of a service recreated, where they would be others now; nothing else of the project
 /// is touched, and nothing is pulled or built.
 pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), String> {
     let scale = format!("{}={}", of.service, of.scale);

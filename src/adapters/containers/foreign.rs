@@ -62,7 +62,7 @@ fn translate(mut answer: Value) -> Option<(ContainerInspectResponse, bool)> {
         };
         *status = Value::from(word);
     }
-    // Its checks begin anew.
+    // Its checks begin again.
     if let Some(health) = state.pointer_mut("/Health/Status").filter(|word| **word == "reset") {
         *health = Value::from("starting");
     }

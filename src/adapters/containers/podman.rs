@@ -1,4 +1,4 @@
-//! Podman that does not answer: what ails it, and whether anything of it runs. It has no daemon; each of its
+//! Podman that does not answer: what is wrong with it, and whether anything of it runs. It has no daemon; each of its
 //! containers has a process `conmon`.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, time::Duration};
@@ -13,7 +13,7 @@ use crate::adapters::{
 
 /// What looks after each running container.
 const MONITOR: &str = "conmon\n";
-/// How long it may take to say what ails it.
+/// How long it may take to say what is wrong with it.
 const SAYING: Duration = Duration::from_secs(20);
 
 /// Whether a container may run: of root, or of the user whose process this is.

@@ -108,10 +108,10 @@ pub fn differences(expected: &BTreeSet<String>, now: &[Installed]) -> Vec<String
     lacks.chain(more).collect()
 }
 
-/// What ails the packages of a plan that was installed, or tried: empty when each is there at the
+/// What is wrong with the packages of a plan that was installed, or tried: empty when each is there at the
 /// plan's version or a newer one; with `or_undone` also when all are what they were before.
 #[must_use]
-pub fn ails(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
+pub fn problems(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
     if or_undone && plan.packages.iter().all(|package| is_undone(installed, package)) {
         return Vec::new();
     }
@@ -205,7 +205,7 @@ mod tests {
             (&["a 1-1"], false, "a is at 1-1, not 2-1; n 1-1 is not installed"),
             (&["a 1-1", "a 2-1", "n 1-1"], true, "a is installed twice: 1-1, 2-1"),
         ] {
-            assert_eq!(ails(&plan, &have(there), or_undone).join("; "), expected, "{there:?}");
+            assert_eq!(problems(&plan, &have(there), or_undone).join("; "), expected, "{there:?}");
         }
     }
 }

@@ -78,9 +78,9 @@ impl PackageManager for Dnf<'_> {
         transaction::attempt(self.layout, id, way, lock_limit).boxed()
     }
 
-    fn ails<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>> {
+    fn problems<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>> {
         let have = installed::query(self.layout);
-        async move { Ok(installed::ails(plan, &have.await?, or_undone)) }.boxed()
+        async move { Ok(installed::problems(plan, &have.await?, or_undone)) }.boxed()
     }
 
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {

@@ -23,7 +23,7 @@ use crate::{
     core::packages::plan::{PackageChange, Plan, PlanId},
 };
 
-/// Are the stage of a plan and the way back from it as they were made?
+/// Are the stage of a plan and the rollback of it as they were made?
 pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
     let Ok(Some(back)) = plans::way_back(layout, &plan.id) else { return false };
     back.is_of(plan)
@@ -31,7 +31,7 @@ pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
         && verify(layout, &plan.id, &Course::back(layout, plan, &back, "")).await.is_ok()
 }
 
-/// Fills the stage of a plan, and secures the way back from it.
+/// Fills the stage of a plan, and secures the rollback of it.
 pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), PackageError> {
     let earlier = way_back::survey(layout, plan).await?;
     let bytes = earlier.iter().map(|p| p.size).fold(plan.download_bytes(), u64::saturating_add);

@@ -96,7 +96,7 @@ async fn prepare(
 }
 
 /// Was there an attempt of which nobody knows how far it came: an earlier one of this way, or of the way
-/// there that is gone back from? It may have left a package with files of both versions.
+/// there that is rolled back? It may have left a package with files of both versions.
 fn is_resumed(layout: &Layout, id: &PlanId, way: Way) -> Result<bool, PackageError> {
     let there = plans::attempts(layout, id, Way::There)? > 0
         && plans::result(layout, id, Way::There)? != Some(Outcome::Complete);
@@ -149,7 +149,7 @@ fn no_way(plan: &Plan, course: &Course, have: &[Installed]) -> Option<String> {
     };
     let stuck = plan.packages.iter().filter(|package| !led(package)).filter(changed);
     let names: Vec<String> = stuck.map(course::name).collect();
-    (!names.is_empty()).then(|| format!("there is no way back from {}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("cannot roll back {}", names.join(", ")))
 }
 
 /// Goes through a course, after what an earlier attempt has left. An error means that something may have

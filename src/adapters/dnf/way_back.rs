@@ -1,7 +1,7 @@
-//! The way back from a plan: the packages installed now, secured before anything is applied.
+//! The rollback of a plan: the packages installed now, secured before anything is applied.
 //!
 //! rpm packages cannot be put together again from what is installed: what neither a repository nor the
-//! system's cache has any more there is no way back to.
+//! system's cache has any more cannot roll back to.
 
 use std::{fs, path::PathBuf};
 
@@ -47,7 +47,7 @@ fn earlier(package: &PackageChange) -> Option<PackageChange> {
     })
 }
 
-/// Secures the way back from a plan, durably: from the repositories, else from the system's own cache.
+/// Secures the rollback of a plan, durably: from the repositories, else from the system's own cache.
 /// What cannot be had, or has no good signature, is written down, and no error.
 pub async fn secure(
     layout: &Layout,
@@ -104,7 +104,7 @@ async fn how(
         },
     };
     let version = package.from.clone().unwrap_or_default();
-    tracing::warn!("there is no way back to {} {version}: {why}", package.name);
+    tracing::warn!("cannot roll back to {} {version}: {why}", package.name);
     How::Missing { version, why }
 }
 

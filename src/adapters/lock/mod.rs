@@ -239,7 +239,7 @@ impl SlotStore {
         }
     }
 
-    /// Returns when the store has lost what this node told of itself (it was set up anew), or when the node has
+    /// Returns when the store has lost what this node told of itself (it was set up again), or when the node has
     /// another address: tell it again.
     /// May be dropped while it waits.
     pub async fn forgotten(&self) {
@@ -398,7 +398,7 @@ impl SlotStore {
     /// Whether a member of the store runs on the machine with these addresses.
     ///
     /// # Errors
-    /// Why that cannot be told.
+    /// Why that cannot be determined.
     pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, String> {
         match self.cluster(own_addresses).await? {
             Some(cluster) => cluster.carries_member(),
@@ -422,7 +422,7 @@ impl SlotStore {
     /// for before it gives its slot back. A machine without one is not concerned.
     ///
     /// # Errors
-    /// What is not well, or why that cannot be told.
+    /// What is not well, or why that cannot be determined.
     pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), String> {
         match self.cluster(own_addresses).await? {
             Some(cluster) => cluster.all_well(),

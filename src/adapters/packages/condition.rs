@@ -51,7 +51,7 @@ impl Changed {
 /// Who holds one of these locks.
 ///
 /// # Errors
-/// When that cannot be told.
+/// When that cannot be determined.
 pub fn at_work<const N: usize>(paths: [PathBuf; N]) -> Result<Option<String>, PackageError> {
     for path in paths {
         if let Some(who) = locks::writer(&path)? {

@@ -36,8 +36,8 @@ pub enum PackageError {
         /// Which.
         package: String,
     },
-    /// It cannot be told what to ask for packages.
-    #[error("it cannot be told which package manager looks after this system: it has {0}")]
+    /// It cannot be determined what to ask for packages.
+    #[error("it cannot be determined which package manager looks after this system: it has {0}")]
     NoManager(&'static str),
     /// Nothing that is installed would last.
     #[error("{0}")]
@@ -63,7 +63,7 @@ pub enum PackageError {
     },
     /// The plan could not be undone, and such plans are not wanted.
     #[error(
-        "there is no way back from {packages}; \
+        "cannot roll back {packages}; \
          packages.without_way_back = \"allow\" takes the update all the same"
     )]
     NoWayBack {
@@ -76,7 +76,7 @@ pub enum PackageError {
     /// Nobody would take one.
     #[error("packages.snapshot is not possible with this system's package manager")]
     NoSnapshots,
-    /// Nobody knows the way back from them.
+    /// Nobody knows the rollback of them.
     #[error(
         "packages.removals = \"allow\" is not possible with this system's package manager: remove it"
     )]

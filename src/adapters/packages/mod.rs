@@ -126,10 +126,10 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         std::future::ready(None).boxed()
     }
 
-    /// Are the stage of a plan and the way back from it as they were made?
+    /// Are the stage of a plan and the rollback of it as they were made?
     fn is_good<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool>;
 
-    /// Fills the stage of a plan with exactly its packages, verified, and secures the way back from
+    /// Fills the stage of a plan with exactly its packages, verified, and secures the rollback of
     /// it ([`plans::set_way_back`]). Both are durable then.
     fn fill<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()>;
 
@@ -164,9 +164,9 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         lock_limit: Duration,
     ) -> BoxFuture<'a, Outcome>;
 
-    /// What ails the packages of a plan that was installed, or tried, one sentence each. `or_undone`:
+    /// What is wrong with the packages of a plan that was installed, or tried, one sentence each. `or_undone`:
     /// one that was undone as a whole is well, too.
-    fn ails<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>>;
+    fn problems<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>>;
 
     /// The version of everything installed, by `name:arch`; an error when a package is broken.
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>>;

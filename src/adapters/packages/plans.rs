@@ -75,7 +75,7 @@ impl Way {
     }
 }
 
-/// How a transaction ended: the plan's own, or the way back from it.
+/// How a transaction ended: the plan's own, or the rollback of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum Outcome {
@@ -270,7 +270,7 @@ pub fn system_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError>
     Ok(None)
 }
 
-/// Has the way back from the plan been begun, and not refused?
+/// Has the rollback of the plan been begun, and not refused?
 pub fn is_gone_back_from(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let refused = matches!(result(layout, id, Way::Back)?, Some(Outcome::Refused { .. }));
     Ok(attempts(layout, id, Way::Back)? > 0 && !refused)
@@ -301,24 +301,24 @@ pub fn forget_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError>
     Ok(state_file::remove(&file(layout, id, "snapshot.json"))?)
 }
 
-/// Writes down which packages the admin held before the way back was begun.
+/// Writes down which packages the admin held before the rollback was begun.
 pub fn set_holds(layout: &Layout, id: &PlanId, held: &[String]) -> Result<(), PackageError> {
     write(&file(layout, id, "holds.json"), Holds { held: held.to_vec() })
 }
 
-/// The packages the admin held before the way back was begun, if it was.
+/// The packages the admin held before the rollback was begun, if it was.
 pub fn holds(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
     Ok(read::<Holds>(&file(layout, id, "holds.json"))?.map(|holds| holds.held))
 }
 
-/// Is the plan installed, or half installed, and not confirmed? Its way back may be needed.
+/// Is the plan installed, or half installed, and not confirmed? Its rollback may be needed.
 fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let begun =
         matches!(result(layout, id, Way::There)?, Some(Outcome::Complete | Outcome::Failed { .. }));
     Ok(begun && way_back(layout, id)?.is_some())
 }
 
-/// Is its transaction under way, or may its way back be needed? One whose documents cannot be read
+/// Is its transaction under way, or may its rollback be needed? One whose documents cannot be read
 /// counts.
 #[must_use]
 pub fn is_needed(layout: &Layout, id: &PlanId) -> bool {
@@ -349,7 +349,7 @@ pub fn prune(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
     Ok(())
 }
 
-/// Refuses a plan with a package that there is no way back from, when such plans are not wanted.
+/// Refuses a plan with a package that cannot roll back, when such plans are not wanted.
 pub fn judge(layout: &Layout, id: &PlanId, policy: WithoutWayBack) -> Result<(), PackageError> {
     let missing = match (policy, way_back(layout, id)?) {
         (WithoutWayBack::Allow, _) | (_, None) => return Ok(()),

@@ -1,4 +1,4 @@
-//! Staging, whatever the package manager: what is staged, what is kept, and what is made anew.
+//! Staging, whatever the package manager: what is staged, what is kept, and what is recreated.
 
 use super::{
     PackageError, PackageManager,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Publishes the stage of a plan that a check has written down. A good stage is left as it is, a
-/// damaged one is made anew; a failed one leaves nothing. Older plans are removed, but not one whose
+/// damaged one is recreated; a failed one leaves nothing. Older plans are removed, but not one whose
 /// transaction is under way. `policy`: what becomes of a plan that could not be undone.
 pub async fn stage(
     manager: &dyn PackageManager,

@@ -1,4 +1,4 @@
-//! The way back from a plan, as it was secured while the plan was staged.
+//! The rollback of a plan, as it was secured while the plan was staged.
 
 use serde::{Deserialize, Serialize};
 
@@ -99,7 +99,7 @@ impl WayBack {
             && plan.removes.iter().zip(&self.removed).all(removed)
     }
 
-    /// `web 1.0: dpkg-repack is not installed`, for each package there is no way back from.
+    /// `web 1.0: dpkg-repack is not installed`, for each package cannot roll back.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let missing = |earlier: &Earlier| match &earlier.how {

@@ -25,7 +25,7 @@ mod maps;
 pub mod restarted;
 mod script;
 
-/// What uses old files cannot be told.
+/// What uses old files cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum LookError {
     /// The processes.

@@ -16,13 +16,13 @@ const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 #[error("cannot read {BOOT_ID}")]
 pub struct BootIdError(#[source] io::Error);
 
-/// Which boot this is cannot be told.
+/// Which boot this is cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// The kernel's part.
     #[error(transparent)]
     Kernel(#[from] BootIdError),
-    /// How often userspace has started anew.
+    /// How often userspace has restarted.
     #[error(transparent)]
     SoftReboots(#[from] SystemdError),
 }

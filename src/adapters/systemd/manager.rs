@@ -1,4 +1,4 @@
-//! systemd itself: reading its unit files anew, and executing itself anew.
+//! systemd itself: reading its unit files again, and executing itself again.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{Systemd, SystemdError, failed, says};
 const EVERY: Duration = Duration::from_millis(100);
 
 impl Systemd {
-    /// Has systemd read all unit files anew (`systemctl daemon-reload`).
+    /// Has systemd read all unit files again (`systemctl daemon-reload`).
     pub async fn reload(&self) -> Result<(), SystemdError> {
         self.manager().await?.reload().await.map_err(failed("Reload"))
     }
@@ -21,7 +21,7 @@ impl Systemd {
         stopped.map(drop).map_err(failed(format!("StopUnit {unit}")))
     }
 
-    /// Has systemd execute itself anew (`systemctl daemon-reexec`), and waits until it answers
+    /// Has systemd re-execute itself (`systemctl daemon-reexec`), and waits until it answers
     /// again, at most for `limit`. It keeps its state: no unit notices.
     pub async fn reexecute(&self, limit: Duration) -> Result<(), SystemdError> {
         let deadline = Instant::now() + limit;

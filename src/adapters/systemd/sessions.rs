@@ -94,7 +94,7 @@ fn session(user: String, look: &Look) -> Option<Session> {
     })
 }
 
-/// Writes to the terminal of each session; one that cannot be written to is passed over.
+/// Writes to the terminal of each session; one that cannot be written to is skipped.
 pub fn tell(sessions: &[Session], text: &str) {
     for terminal in sessions.iter().filter_map(Session::terminal) {
         // A terminal that is held up must not hold us up.

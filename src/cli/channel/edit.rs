@@ -286,7 +286,7 @@ fn marks(listing: &Listing, offer: &Offer, now: Timestamp) -> Vec<String> {
     let named = named.into_iter().filter_map(|(name, why)| Some((name, why?)));
     marks.extend(named.map(|(name, why)| format!("{name}: {why}")));
     if let Some(to) = listing.way_back(offer) {
-        marks.push(format!("nodes that run it go back to {}", to.version));
+        marks.push(format!("nodes that run it roll back to {}", to.version));
     }
     marks
 }

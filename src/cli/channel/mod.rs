@@ -84,7 +84,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             let warning = format!(
                 "releases are signed until {until} only: do this once where keys/release.pem is\n"
             );
-            say(&format!("signed anew: publish it\n{}", if soon { &warning } else { "" }))
+            say(&format!("signed again: publish it\n{}", if soon { &warning } else { "" }))
         }
         ChannelCommand::RenewRoot { replace, key } => {
             let replace: Vec<_> = replace.into_iter().map(Into::into).collect();

@@ -52,7 +52,7 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
             feed.changed().await;
         } else {
             tries += 1;
-            // A change may be what mends it.
+            // A change may be what fixes it.
             let pause = backoff(tries).min(MOST);
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -62,7 +62,7 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
     }
 }
 
-/// Brings every file up to date; answers what kept some from it. The confdir is read anew each time.
+/// Brings every file up to date; answers what kept some from it. The confdir is read again each time.
 async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
     let said = |error: &(dyn Error + 'static)| chain(error);
     let (resources, bad) = match confd::load(&args.confdir, args.prefix.as_deref()) {
@@ -118,7 +118,7 @@ fn complete(resource: &confd::Resource, store: Store, keys: &Keys) -> (Keys, Opt
     let missed = now.newly_missed(known.as_ref());
     if !missed.is_empty() {
         tracing::warn!(
-            "etcd does not list {} any more, and they have not said that they leave: was it set up anew? \
+            "etcd does not list {} any more, and they have not said that they leave: was it set up again? \
              They stay in {} as they were until they tell of themselves again. If they are gone for good: \
              rm {}",
             missed.join(", "),

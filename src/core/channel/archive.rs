@@ -25,7 +25,7 @@ pub struct Archive {
     /// The file on the node with the keys that may have signed it; otherwise those that apt trusts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed_by: Option<String>,
-    /// It may be older than it says of itself: a snapshot is never signed anew.
+    /// It may be older than it says of itself: a snapshot is never signed again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_be_expired: bool,
 }

@@ -1,4 +1,4 @@
-//! The way back from a release that was recalled: to which older one, or nowhere.
+//! The rollback of a release that was recalled: to which older one, or nowhere.
 //!
 //! It belongs to the release that was recalled. Agents of 0.1 know only a mark on the older release
 //! ([`Offer::downgrade`]), by which nodes leave *every* recalled release that is newer. So the mark is set for them
@@ -10,7 +10,7 @@ use super::listing::{Back, Listing, Offer};
 
 impl Listing {
     /// The older release that nodes go back to which run this one; `None`: they stay. Where the older one was
-    /// recalled as well, its own way back is followed.
+    /// recalled as well, its own rollback is followed.
     #[must_use]
     pub fn way_back(&self, from: &Offer) -> Option<&Offer> {
         let mut to = self.step_back(from)?;
@@ -62,7 +62,7 @@ impl Listing {
         }
     }
 
-    /// Whether every node that runs this release has a newer one on offer: it needs no way back.
+    /// Whether every node that runs this release has a newer one on offer: it needs no rollback.
     fn leads_on(&self, from: &Offer, now: Timestamp) -> bool {
         self.releases.iter().any(|offer| {
             offer.version > from.version

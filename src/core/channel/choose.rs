@@ -188,7 +188,7 @@ pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'
     let mut target = None;
     for offer in candidates {
         let found = objection(offer, barrier, node, now);
-        // A server that paces has no say in what the channel has gone back from.
+        // A server that paces has no say in what the channel has rolled back.
         let found = found.or_else(|| not_paced(offer, node).filter(|_| forward(offer)));
         match found {
             None => {
@@ -208,7 +208,7 @@ pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'
     Choice { target, back, held }
 }
 
-/// What stands against a release; what no time mends comes first.
+/// What stands against a release; what no time fixes comes first.
 fn objection(offer: &Offer, barrier: Option<&Offer>, node: &Node, now: Timestamp) -> Option<Why> {
     if let Some(why) = &offer.recalled {
         return Some(Why::Recalled(why.clone()));
@@ -426,8 +426,8 @@ mod tests {
     #[test]
     fn a_dead_end_stays_where_it_is() {
         let mut listing = listing(&["1.0.0", "2.0.0"]);
-        listing.offer_mut(&version("1.0.0")).unwrap().dead_end = Some("install anew".to_owned());
-        let sentence = "1.0.0, which runs here, is a dead end: install anew";
+        listing.offer_mut(&version("1.0.0")).unwrap().dead_end = Some("install again".to_owned());
+        let sentence = "1.0.0, which runs here, is a dead end: install again";
         assert_eq!(decide(&listing, &node(Some("1.0.0"))), (None, vec![sentence.to_owned()]));
         assert_eq!(decide(&listing, &node(None)).0, taken("2.0.0"));
     }
@@ -459,7 +459,7 @@ mod tests {
         let nothing = Paced { by: "a server".into(), ..Paced::default() };
         let paced = Node { paced: Some(nothing), ..part.clone() };
         assert_eq!(decide(&listing, &paced), (taken("1.1.0"), vec![said.clone()]));
-        // What mends it goes before the way back.
+        // What fixes it goes before the rollback.
         listing.releases.push(Offer::new(version("2.0.1"), Rollout::EVERYBODY));
         assert_eq!(decide(&listing, &runs), (taken("2.0.1"), vec![said]));
     }

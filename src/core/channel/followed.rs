@@ -31,7 +31,7 @@ pub struct Memory {
     /// A release of which something was installed since, and not all.
     #[serde(default)]
     pub partial: Option<Version>,
-    /// Releases that failed here, and were gone back from.
+    /// Releases that failed here, and were rolled back.
     pub denied: BTreeSet<Version>,
     /// The plans of those that failed.
     #[serde(default)]
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!((&memory.current, &memory.partial), (&Some(two.clone()), &None));
         assert!(!memory.runs(&two, false), "a package more of the one that runs");
         memory.denied.insert(one.clone());
-        assert!(!memory.runs(&one, true), "it was gone back from");
+        assert!(!memory.runs(&one, true), "it was rolled back");
     }
 
     #[test]

@@ -31,9 +31,9 @@ pub enum Urgency {
     /// As usual.
     #[default]
     Medium,
-    /// It mends something that is attacked, or will be.
+    /// It fixes something that is attacked, or will be.
     High,
-    /// It mends something that is being attacked.
+    /// It fixes something that is being attacked.
     Critical,
 }
 

@@ -1,4 +1,4 @@
-//! Services beside the containers that are made anew: those that would follow them, and those that hold them.
+//! Services beside the containers that are recreated: those that would follow them, and those that hold them.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Containers that are made anew from a newer image: which may be, in which order, and what has come of it.
+//! Containers that are recreated from a newer image: which may be, in which order, and what has come of it.
 
 use std::path::PathBuf;
 
@@ -77,7 +77,7 @@ pub struct Denied {
     pub why: String,
 }
 
-/// A name that is moved to another image, and the containers that are made anew for it.
+/// A name that is moved to another image, and the containers that are recreated for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// Whose.
@@ -88,13 +88,13 @@ pub struct Change {
     pub old: String,
     /// The id of the one they are to run.
     pub new: String,
-    /// In the order they are made anew in.
+    /// In the order they are recreated in.
     pub containers: Vec<Remade>,
     /// How far it is.
     pub step: Step,
 }
 
-/// One container, and who makes it anew.
+/// One container, and who recreates it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remade {
     /// Its name.
@@ -103,7 +103,7 @@ pub struct Remade {
     pub maker: Maker,
 }
 
-/// Who makes a container anew, and so takes what its name stands for then.
+/// Who recreates a container, and so takes what its name stands for then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Maker {
@@ -161,7 +161,7 @@ pub enum Step {
     },
 }
 
-/// Why a container is not made anew.
+/// Why a container is not recreated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
     /// In words, to follow "not recreated, since".
@@ -170,7 +170,7 @@ pub struct Obstacle {
     pub follows: bool,
 }
 
-/// What speaks against making a container of the record anew, as far as the record and its unit say it.
+/// What speaks against making a container of the record again, as far as the record and its unit say it.
 /// `never`: units that are not restarted.
 #[must_use]
 pub fn obstacle(
@@ -225,7 +225,7 @@ fn obstacle_of_unit(
     if any_matches(never, name) {
         follows(format!("services.never names {name}"))
     } else if made.pulls || unit.before.iter().flatten().any(|word| word.contains("pull")) {
-        follows(format!("{name} has it pulled at each start, so there is no way back"))
+        follows(format!("{name} has it pulled at each start, so it cannot be rolled back"))
     } else if !made.clears && !unit.ends.iter().any(|command| wrapped::removes(command, &named)) {
         follows(format!("{name} does not remove the old one"))
     } else {
@@ -269,7 +269,7 @@ impl Change {
 }
 
 impl Journal {
-    /// What is still to be gone back from.
+    /// What is still to be rolled back.
     #[must_use]
     pub fn left(&self) -> Vec<Change> {
         let left = |change: &&Change| matches!(change.step, Step::GoingBack { .. });
@@ -300,7 +300,7 @@ impl Journal {
         self.denied.iter().find(same).map(|denied| denied.why.as_str())
     }
 
-    /// Begins to go back from the change at a place. An image that was to blame, or may have been, is denied.
+    /// Begins to roll back the change at a place. An image that was to blame, or may have been, is denied.
     pub fn go_back(&mut self, at: usize, why: Option<String>) {
         let Some(change) = self.changes.get_mut(at) else { return };
         let Change { engine, reference, new, step, .. } = change.clone();
@@ -313,7 +313,7 @@ impl Journal {
         }
     }
 
-    /// Leaves what could not be gone back from as it is: why.
+    /// Leaves what could not be rolled back as it is: why.
     pub fn leave(&mut self, at: usize, left: String) {
         let Some(change) = self.changes.get_mut(at) else { return };
         if let Step::GoingBack { why, .. } = change.step.clone() {
@@ -395,7 +395,7 @@ mod tests {
                 .map(|found| found.why)
         };
         let why =
-            Some("web.service has it pulled at each start, so there is no way back".to_owned());
+            Some("web.service has it pulled at each start, so it cannot be rolled back".to_owned());
         assert_eq!(against(&["/usr/bin/docker", "pull", "x"]), why);
         assert_eq!(against(&["/bin/sh", "-c", "docker image pull x || true"]), why);
         assert_eq!(against(&["/usr/bin/docker", "rm", "-f", "web"]), None);
@@ -421,7 +421,7 @@ mod tests {
             (
                 "docker run --rm --pull=always --name web x",
                 &[],
-                "web.service has it pulled at each start, so there is no way back",
+                "web.service has it pulled at each start, so it cannot be rolled back",
                 true,
             ),
             ("docker run --rm --name web x", &["web*"], "services.never names web.service", true),

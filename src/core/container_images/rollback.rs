@@ -1,5 +1,5 @@
-//! Whether a change that could not be gone back from is tried again: not where somebody has taken the matter
-//! into their own hands, and not for ever. Each try would undo what an admin has mended.
+//! Whether a change that could not be rolled back is tried again: not where somebody has taken the matter
+//! into their own hands, and not for ever. Each try would undo what an admin has fixed.
 
 use super::recreate::{Change, Maker, Step};
 use crate::core::workloads::record::Record;
@@ -16,7 +16,7 @@ pub struct Seen {
     pub old_is_here: bool,
     /// Name and image id of those of its containers that there are.
     pub containers: Vec<(String, String)>,
-    /// The units that systemd has not loaded, of those that are to make its containers anew.
+    /// The units that systemd has not loaded, of those that are to make its containers again.
     pub not_loaded: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ fn without_engine(change: &Change, record: &Record) -> Next {
 }
 
 impl Change {
-    /// The units that are to make its containers anew.
+    /// The units that are to make its containers again.
     #[must_use]
     pub fn units(&self) -> Vec<String> {
         let unit = |maker: &Maker| match maker {
@@ -137,8 +137,8 @@ mod tests {
         assert_eq!(unnamed, leave("the name stands for nothing any more"));
         let moved = after(1, |seen| seen.stands_for = Some("third".to_owned()));
         assert_eq!(moved, leave("the name stands for a third image"));
-        let mended = after(1, |seen| seen.containers[0].1 = "third".to_owned());
-        assert_eq!(mended, leave("web is of a third image"));
+        let fixed = after(1, |seen| seen.containers[0].1 = "third".to_owned());
+        assert_eq!(fixed, leave("web is of a third image"));
         let dropped = after(1, |seen| seen.not_loaded = vec!["web.service".to_owned()]);
         assert_eq!(dropped, leave("web.service is not loaded any more"));
     }

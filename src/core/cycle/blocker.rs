@@ -82,7 +82,7 @@ impl Kind {
                 "whether packages are being installed"
             }
         };
-        Verdict::new(Word::ProbeUnknown, format!("{what} cannot be told: {why}"))
+        Verdict::new(Word::ProbeUnknown, format!("{what} cannot be determined: {why}"))
     }
 }
 

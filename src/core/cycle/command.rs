@@ -36,7 +36,7 @@ pub enum Turn {
     Waiting,
     /// The command may run.
     Go,
-    /// The machine is on its way back into service.
+    /// The machine is on its rollback into service.
     Ending,
     /// The machine is not healthy, and keeps the slot.
     Failed,

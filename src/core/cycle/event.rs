@@ -127,7 +127,7 @@ pub enum Outcome {
     PackagesFailed(String),
     /// `Undo`: the node has exactly the packages it had before.
     Undone,
-    /// `Undo` changed nothing: there is no way back.
+    /// `Undo` changed nothing: there is no rollback.
     UndoImpossible(String),
     /// `Undo` changed, or may have changed, the system, and is not complete.
     UndoFailed(String),

@@ -139,10 +139,10 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
             doing(Word::Returning, "putting the node back into service".to_owned())
         }
         Phase::Undoing { job, reason, .. } if job.image => {
-            doing(Word::Undoing, format!("going back to the system from before: {reason}"))
+            doing(Word::Undoing, format!("rolling back to the previous system: {reason}"))
         }
         Phase::Undoing { reason, .. } => {
-            doing(Word::Undoing, format!("going back to the packages from before: {reason}"))
+            doing(Word::Undoing, format!("rolling back to the previous packages: {reason}"))
         }
         Phase::Releasing { .. } => match &state.task {
             Task::Later { error, .. } if !error.is_empty() => {

@@ -178,7 +178,7 @@ pub fn clear(inhibitors: &Evidence, quorum: &Evidence) -> Result<(), Verdict> {
             Err(Verdict::new(word, format!("{what}: {}", reasons.join("; "))))
         }
         Evidence::Unknown { why } => {
-            Err(Verdict::new(Word::ProbeUnknown, format!("{what}: cannot be told: {why}")))
+            Err(Verdict::new(Word::ProbeUnknown, format!("{what}: cannot be determined: {why}")))
         }
     };
     no(Word::Inhibited, "shutdown is inhibited", inhibitors)?;

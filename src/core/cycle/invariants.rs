@@ -17,7 +17,7 @@ use crate::core::{lock::semaphore::Slots, time::Now};
 
 /// Orders of one apply; each attaches to one that still runs.
 pub const MAX_APPLY_ORDERS: u32 = 10;
-/// Orders of one way back; each attaches to one that still runs.
+/// Orders of one rollback; each attaches to one that still runs.
 pub const MAX_UNDO_ORDERS: u32 = 10;
 /// Requests of one reboot.
 pub const MAX_REBOOT_REQUESTS: u32 = 5;
@@ -128,7 +128,7 @@ pub fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
     }
 }
 
-/// A system that is tried is left by no reboot that is ordered, but on the way back from it.
+/// A system that is tried is left by no reboot that is ordered, but in the rollback from it.
 pub fn a_try_is_not_rebooted_away(step: &Step) -> Check {
     let reboots = step.effects.iter().any(|(_, effect)| matches!(effect, Effect::Reboot(_)));
     match step.state.phase.held() {
@@ -180,14 +180,14 @@ pub fn supply_rests_while_holding(state: &State) -> Check {
     Ok(())
 }
 
-/// Attempts are bounded: applies, ways back and reboots of one cycle.
+/// Attempts are bounded: applies, rollbacks and reboots of one cycle.
 pub fn attempts_are_bounded(state: &State) -> Check {
     match &state.phase {
         Phase::Applying { orders, .. } if *orders > MAX_APPLY_ORDERS => {
             broken("attempts are bounded", format!("{orders} applies"))
         }
         Phase::Undoing { orders, .. } if *orders > MAX_UNDO_ORDERS => {
-            broken("attempts are bounded", format!("{orders} ways back"))
+            broken("attempts are bounded", format!("{orders} rollbacks"))
         }
         Phase::Rebooting { requests, .. } if *requests > MAX_REBOOT_REQUESTS => {
             broken("attempts are bounded", format!("{requests} reboot requests"))
@@ -196,7 +196,7 @@ pub fn attempts_are_bounded(state: &State) -> Check {
     }
 }
 
-/// An apply, or the way back from one, is never left before its end: it goes on only by an answer to
+/// An apply, or the rollback of one, is never left before its end: it goes on only by an answer to
 /// its order, or on a resume in another boot (`answered` in both cases).
 pub fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -> Check {
     let (from, to) = (before.phase.word(), after.phase.word());

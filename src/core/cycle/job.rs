@@ -86,7 +86,7 @@ pub struct Undone {
     pub cause: Cause,
     /// In words.
     pub reason: String,
-    /// The node has exactly the packages it had before. Otherwise there was no way back, or it was
+    /// The node has exactly the packages it had before. Otherwise there was no rollback, or it was
     /// not gone to its end.
     pub complete: bool,
     /// The halt is published.
@@ -118,7 +118,7 @@ pub enum Cause {
 }
 
 impl Job {
-    /// It is about a system that is tried, or to be tried, and was not gone back from: the next boot
+    /// It is about a system that is tried, or to be tried, and was not rolled back: the next boot
     /// leaves it, unless it was confirmed.
     #[must_use]
     pub fn is_trial(&self) -> bool {

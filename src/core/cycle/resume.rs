@@ -67,7 +67,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
             Phase::Restoring { job }
         }
         same @ Phase::Rebooting { .. } => same,
-        // Whether it is still that system that runs is to be asked anew; how it failed is known.
+        // Whether it is still that system that runs is to be asked again; how it failed is known.
         Phase::Deciding { job }
         | Phase::Restoring { job }
         | Phase::Verifying { job, .. }
@@ -86,7 +86,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         same @ (Phase::Deciding { .. } | Phase::Confirming { .. } | Phase::Returning { .. }) => {
             same
         }
-        // Its clocks start anew.
+        // Its clocks start again.
         Phase::Verifying { job, .. } if rebooted => Phase::Restoring { job },
         Phase::Verifying { job, .. } => {
             Phase::Verifying { job, healthy_since: None, failing: Vec::new() }

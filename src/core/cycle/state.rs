@@ -206,7 +206,7 @@ pub enum Phase {
         reason: String,
         /// The halt is published.
         halted: bool,
-        /// How often the way back was ordered, counted up to the most it may be.
+        /// How often the rollback was ordered, counted up to the most it may be.
         orders: u32,
     },
     /// The update failed: the slot is kept and the group halted.

@@ -11,7 +11,7 @@ pub enum Concern {
     None,
     /// Somebody is busy, or something fails now and then: trouble once it has gone on for a day.
     Later,
-    /// Something is wrong that may mend itself: worth a warning at once, and trouble after a day.
+    /// Something is wrong that may fix itself: worth a warning at once, and trouble after a day.
     Soon,
     /// Nothing goes on until somebody does something.
     Now,

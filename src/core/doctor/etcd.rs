@@ -37,7 +37,7 @@ pub(super) fn examine(store: &Store, on_node: bool) -> Vec<Finding> {
 
 fn unreachable(store: &Store, why: &str) -> Finding {
     let text = format!("no member of etcd can be asked: {why}; nothing begins until one answers");
-    trouble("etcd-unreachable", text).mend([
+    trouble("etcd-unreachable", text).fix([
         "systemctl status etcd  # on each machine with a member".to_owned(),
         format!("{} endpoint status", store.etcdctl),
     ])
@@ -57,7 +57,7 @@ fn quorum(store: &Store, cluster: &Cluster) -> Option<Finding> {
         );
         let peers: Vec<&str> =
             cluster.voters().flat_map(|m| &m.peer_urls).map(String::as_str).collect();
-        return Some(trouble("no-leader", text).mend([
+        return Some(trouble("no-leader", text).fix([
             format!(
                 "journalctl -u etcd -n 50  # on each member: do they reach {} ?",
                 peers.join(" ")
@@ -79,7 +79,7 @@ fn quorum(store: &Store, cluster: &Cluster) -> Option<Finding> {
          survivor a cluster of its own",
         answering.len()
     );
-    Some(trouble("quorum-lost", text).mend(recovery(store, cluster)))
+    Some(trouble("quorum-lost", text).fix(recovery(store, cluster)))
 }
 
 /// Too little is known to call the quorum lost, and nothing is advised that would be wrong if it is not.
@@ -93,15 +93,15 @@ fn unknown(store: &Store, cluster: &Cluster) -> Finding {
     let each: Vec<String> =
         cluster.voters().map(|m| format!("{}: {}", m.title(), told(m))).collect();
     let text = format!(
-        "whether etcd has a quorum cannot be told from here: {}. No member is lost because it cannot be \
+        "whether etcd has a quorum cannot be determined from here: {}. No member is lost because it cannot be \
          asked: do not remove one, and do not begin a new cluster, before you know",
         each.join("; ")
     );
     let members = cluster.voters().filter(|member| member.answer.is_err());
     let look = members.map(|m| format!("systemctl status etcd  # on {}", whereabouts(m)));
     trouble("quorum-unknown", text)
-        .mend(look)
-        .mend([format!("{} endpoint health  # on a machine that reaches them all", store.etcdctl)])
+        .fix(look)
+        .fix([format!("{} endpoint health  # on a machine that reaches them all", store.etcdctl)])
 }
 
 /// First what brings the members back, then what goes on without them.
@@ -179,11 +179,11 @@ fn members(store: &Store, cluster: &Cluster) -> Vec<Finding> {
 /// Something answers there, or it could not be asked: it may be well.
 fn unseen(store: &Store, member: &Member, why: &str) -> Finding {
     let text = format!(
-        "how etcd member {} is cannot be told from here: {why}; until it can, no machine with a member \
+        "how etcd member {} is cannot be determined from here: {why}; until it can, no machine with a member \
          reboots",
         member.title()
     );
-    trouble("member-unseen", text).mend([
+    trouble("member-unseen", text).fix([
         format!("{} endpoint health  # does it refuse others, too?", store.etcdctl),
         format!("systemctl status etcd  # on {}", whereabouts(member)),
     ])
@@ -197,13 +197,13 @@ fn silent(store: &Store, member: &Member, why: &str, removable: bool) -> Finding
         if member.id == 0 { String::new() } else { format!(" (id {:x})", member.id) }
     );
     let look = format!("systemctl status etcd  # on {}", whereabouts(member));
-    let found = trouble("member-silent", text).mend([look]);
+    let found = trouble("member-silent", text).fix([look]);
     if !removable {
         return found;
     }
-    found.mend([
+    found.fix([
         format!(
-            "{} member remove {:x}  # only if it is lost for good, or its machine was installed anew",
+            "{} member remove {:x}  # only if it is lost for good, or its machine was reinstalled",
             store.etcdctl, member.id
         ),
         add(&store.etcdctl, &member.name, &member.peer_urls.join(",")),
@@ -215,7 +215,7 @@ fn unstarted(store: &Store, member: &Member, why: &str) -> Finding {
         "a member of etcd was added for {} and is not started: {why}; it counts as a voter that is down",
         member.peer_urls.join(", ")
     );
-    trouble("member-unstarted", text).mend([
+    trouble("member-unstarted", text).fix([
         format!("systemctl start etcd  # on {}", whereabouts(member)),
         format!("{} member remove {:x}  # or take it back", store.etcdctl, member.id),
     ])
@@ -228,7 +228,7 @@ fn ill(member: &Member, why: &str) -> Finding {
         member.id
     );
     let log = format!("journalctl -u etcd -n 50  # on {}", whereabouts(member));
-    trouble("member-ill", text).mend([log])
+    trouble("member-ill", text).fix([log])
 }
 
 fn learner(store: &Store, member: &Member, ailment: Option<&str>) -> Finding {
@@ -236,7 +236,7 @@ fn learner(store: &Store, member: &Member, ailment: Option<&str>) -> Finding {
     match ailment {
         None => {
             note("learner", format!("etcd member {title} is a learner: it follows and has no vote"))
-                .mend([format!(
+                .fix([format!(
                     "{} member promote {:x}  # gives it a vote",
                     store.etcdctl, member.id
                 )])
@@ -247,7 +247,7 @@ fn learner(store: &Store, member: &Member, ailment: Option<&str>) -> Finding {
                 "etcd member {title} is a learner and is not well: {why}; nothing waits for it"
             ),
         )
-        .mend([
+        .fix([
             format!("systemctl status etcd  # on {}", whereabouts(member)),
             format!("{} member remove {:x}  # if it is not wanted", store.etcdctl, member.id),
         ]),
@@ -261,7 +261,7 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
     dead.filter_map(|endpoint| {
         let why = endpoint.answer.as_ref().err()?;
         let text = format!("a configured endpoint leads to no member of this etcd: {why}");
-        Some(warning("endpoint-dead", text).mend(["rebootctl config show --origin".to_owned()]))
+        Some(warning("endpoint-dead", text).fix(["rebootctl config show --origin".to_owned()]))
     })
     .collect()
 }
@@ -279,19 +279,19 @@ fn alarm(store: &Store, cluster: &Cluster, raised: &Alarm) -> Finding {
                  ETCD_AUTO_COMPACTION_RETENTION=1h, and a larger ETCD_QUOTA_BACKEND_BYTES if need be"
             ),
         )
-        .mend(make_room(store).into_iter().chain([disarm])),
+        .fix(make_room(store).into_iter().chain([disarm])),
         "CORRUPT" => trouble(
             "alarm-corrupt",
             format!("{said}: its data is not what the other members have"),
         )
-        .mend([
+        .fix([
             format!(
                 "{etcdctl} member remove {:x}  # then add it again with an empty data directory",
                 raised.member
             ),
             disarm,
         ]),
-        _ => trouble("alarm", said).mend([format!("{etcdctl} alarm list"), disarm]),
+        _ => trouble("alarm", said).fix([format!("{etcdctl} alarm list"), disarm]),
     }
 }
 
@@ -311,7 +311,7 @@ fn versions(cluster: &Cluster) -> Vec<Finding> {
                 OLDEST.1
             );
             let upgrade = format!("apt install etcd-server  # on {}", whereabouts(member));
-            findings.push(trouble("version-unsupported", text).mend([upgrade]));
+            findings.push(trouble("version-unsupported", text).fix([upgrade]));
         }
     }
     if known.iter().any(|(.., series)| *series != known[0].2) {
@@ -322,7 +322,7 @@ fn versions(cluster: &Cluster) -> Vec<Finding> {
             list.join(", ")
         );
         findings.push(
-            warning("versions-mixed", text).mend(["apt install etcd-server  # on each".to_owned()]),
+            warning("versions-mixed", text).fix(["apt install etcd-server  # on each".to_owned()]),
         );
     }
     findings
@@ -351,7 +351,7 @@ fn nearly_full(store: &Store, cluster: &Cluster) -> Option<Finding> {
         (percent >= 80).then(|| warning("nearly-full", text))
     };
     let found = cluster.members.iter().find_map(fills)?;
-    Some(found.mend(make_room(store)))
+    Some(found.fix(make_room(store)))
 }
 
 /// Gives up old revisions, and the room they take.
@@ -380,7 +380,7 @@ fn half_seen(store: &Store, cluster: &Cluster) -> Option<Finding> {
              for all. A machine with a member reboots only where at least three endpoints are named. \
              Later releases of etcd tell every user"
         );
-        return Some(warning("members-unlisted", text).mend([look]));
+        return Some(warning("members-unlisted", text).fix([look]));
     }
     if !cluster.is_half_seen() || !cluster.has_quorum() {
         return None;
@@ -388,7 +388,7 @@ fn half_seen(store: &Store, cluster: &Cluster) -> Option<Finding> {
     let text = "etcd tells only its root how each member is: versions, sizes, who leads and who is behind \
                 are not known. All that answer see a leader, which is enough to take turns. etcd 3.4.46, \
                 3.5.32 and 3.6.12 tell every user";
-    Some(note("members-half-seen", text).mend([look]))
+    Some(note("members-half-seen", text).fix([look]))
 }
 
 fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
@@ -401,7 +401,7 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
         1 => Some(note(
             "one-member",
             "etcd has one member: while its machine reboots nobody takes or gives back a slot, which is \
-             safe; if its disk is lost, so is the lock (it can be set up anew, empty)",
+             safe; if its disk is lost, so is the lock (it can be set up again, empty)",
         )),
 // A learner is the third member already, and its own finding says how to promote it.
 2 if cluster.members.len() > voters => None,
@@ -412,14 +412,14 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
                  gives back a slot, which is safe; but if either is lost for good, so is the quorum. A \
                  third member, however small, changes that; one member alone is no worse",
             )
-            .mend([third()]),
+            .fix([third()]),
         ),
         4 | 6 | 8 => Some(
             note(
                 "even-voters",
                 format!("etcd has {voters} voting members: as many may fail as with {}", voters - 1),
             )
-            .mend([third()]),
+            .fix([third()]),
         ),
         _ => None,
     }
@@ -429,13 +429,13 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
 fn place(cluster: &Cluster) -> Option<Finding> {
     if let Err(why) = cluster.carries_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
-        return Some(warning("place-unknown", text).mend([
+        return Some(warning("place-unknown", text).fix([
             "getent hosts HOST  # make its name known here, or advertise an address".to_owned(),
         ]));
     }
     let here: Vec<&Member> = cluster.voters().filter(|member| member.here()).collect();
     if let Some(text) = cluster.crowded() {
-        return Some(trouble("members-crowded", text).mend([format!(
+        return Some(trouble("members-crowded", text).fix([format!(
             "systemctl status etcd  # on {}: one machine, one member",
             here.first().map_or_else(String::new, |member| whereabouts(member))
         )]));

@@ -13,7 +13,7 @@ use crate::core::{
     },
 };
 
-/// What fails for longer is not going to mend itself.
+/// What fails for longer is not going to fix itself.
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
 /// What was seen.

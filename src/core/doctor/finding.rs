@@ -25,7 +25,7 @@ pub struct Finding {
     pub code: String,
     /// What is found and what follows from it.
     pub text: String,
-    /// What mends it, in order; shell lines, each with a comment where it needs one.
+    /// What fixes it, in order; shell lines, each with a comment where it needs one.
     pub commands: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ impl Finding {
         Self { severity, code: code.to_owned(), text: text.into(), commands: Vec::new() }
     }
 
-    pub(super) fn mend(mut self, commands: impl IntoIterator<Item = String>) -> Self {
+    pub(super) fn fix(mut self, commands: impl IntoIterator<Item = String>) -> Self {
         self.commands.extend(commands);
         self
     }

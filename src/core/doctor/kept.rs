@@ -1,4 +1,4 @@
-//! What keeps updates away from this machine: what `explain` says of it, and what mends that.
+//! What keeps updates away from this machine: what `explain` says of it, and what fixes that.
 
 use super::{
     facts::Waits,
@@ -26,7 +26,7 @@ pub(super) fn examine(verdicts: &[Waits]) -> impl Iterator<Item = Finding> {
             Word::CheckFailed | Word::StageFailed => "no-updates",
             word => word.code(),
         };
-        Some(Finding::new(severity, code, said(verdict)).mend(mends(word)))
+        Some(Finding::new(severity, code, said(verdict)).fix(fixes(word)))
     })
 }
 
@@ -46,7 +46,7 @@ fn said(verdict: &Verdict) -> String {
     format!("{}{since}", verdict.text)
 }
 
-fn mends(word: Word) -> Vec<String> {
+fn fixes(word: Word) -> Vec<String> {
     let commands: &[&str] = match word {
         Word::NewRelease => &["rebootctl plan    # what waits for it"],
         Word::PackagesBroken => &[
@@ -71,7 +71,7 @@ fn mends(word: Word) -> Vec<String> {
         Word::LockStoreUnreachable | Word::LockStoreUnusable => {
             &["journalctl -u lockkeeperd -n 50  # what the agent, which is not root, gets to see"]
         }
-        _ => &["rebootctl check  # tries again, once that is mended"],
+        _ => &["rebootctl check  # tries again, once that is fixed"],
     };
     commands.iter().map(|command| (*command).to_owned()).collect()
 }

@@ -36,7 +36,7 @@ pub(super) fn examine(store: &Store) -> Vec<Finding> {
 /// A machine has come back from a reboot that it had no slot for.
 pub(super) fn down_without_slot(text: &str) -> Finding {
     let better = "rebootctl reboot --now  # next time, instead of `reboot`".to_owned();
-    warning("down-without-slot", text).mend([better])
+    warning("down-without-slot", text).fix([better])
 }
 
 fn unreadable(what: &str, why: &str) -> Finding {
@@ -57,8 +57,8 @@ pub(super) fn halted(group: &str, halt: &Halt, target: &str) -> Finding {
     let severity = if halt.release.is_some() { Severity::Trouble } else { Severity::Warning };
     let text =
         format!("group {group} is halted by {}: {}; nobody is admitted", halt.by, halt.reason);
-    let resume = format!("rebootctl resume{target}  # once that is mended");
-    Finding::new(severity, "halted", text).mend([resume])
+    let resume = format!("rebootctl resume{target}  # once that is fixed");
+    Finding::new(severity, "halted", text).fix([resume])
 }
 
 fn of_holder(store: &Store, group: &str, holder: &Holder) -> Option<Finding> {
@@ -67,7 +67,7 @@ fn of_holder(store: &Store, group: &str, holder: &Holder) -> Option<Finding> {
     if holder.by_hand() {
         let text = format!("{holds}, taken by hand: {}", holder.reason);
         let unlock = unlock(store, group, id, "when it is no longer needed");
-        return Some(note("held-by-hand", text).mend([unlock]));
+        return Some(note("held-by-hand", text).fix([unlock]));
     }
     let nodes = store.nodes.as_ref().ok()?;
     match nodes.get(id) {
@@ -80,11 +80,11 @@ fn of_holder(store: &Store, group: &str, holder: &Holder) -> Option<Finding> {
 fn heard(holder: &Holder, node: &Node, holds: &str) -> Option<Finding> {
     let look = format!("rebootctl explain  # on {}", holder.name);
     if node.phase == "failed" {
-        let text = format!("{holds}: its update failed, and it keeps the slot until it is mended");
-        return Some(trouble("holder-failed", text).mend([look]));
+        let text = format!("{holds}: its update failed, and it keeps the slot until it is fixed");
+        return Some(trouble("holder-failed", text).fix([look]));
     }
     let text = format!("{holds} for longer than it expected to ({})", node.phase);
-    holder.overdue.then(|| warning("holder-overdue", text).mend([look]))
+    holder.overdue.then(|| warning("holder-overdue", text).fix([look]))
 }
 
 /// A holder whose agent says nothing; `node` is what it said last, if anything.
@@ -101,10 +101,10 @@ fn unheard(
     if let Some(new) = nodes.ok().and_then(|nodes| twin(nodes, id, name)) {
         let text = format!(
             "{holds} under an id that is heard no more, and {name} now has the id {new}: the machine \
-             was replaced, or installed anew, while it held the slot (unless two machines bear that \
+             was replaced, or reinstalled, while it held the slot (unless two machines bear that \
              name)"
         );
-        return trouble("holder-replaced", text).mend([unlock("the old id will not come back")]);
+        return trouble("holder-replaced", text).fix([unlock("the old id will not come back")]);
     }
     let gone = format!("only if {name} is gone for good, or is up and back in service");
     if node.is_some_and(|node| node.phase == "rebooting") {
@@ -114,21 +114,21 @@ fn unheard(
             "{holds} and has not been heard since it began its reboot{late}; it gives the slot back \
              when it is up, and keeps it if it never is"
         );
-        return Finding::new(severity, "holder-down", text).mend([unlock(&gone)]);
+        return Finding::new(severity, "holder-down", text).fix([unlock(&gone)]);
     }
     if node.is_some_and(|node| node.phase == "running") && !holder.overdue {
         let text = format!(
             "{holds} and is not heard: its command ({}) may have rebooted it",
             holder.reason
         );
-        return warning("holder-down", text).mend([unlock(&gone)]);
+        return warning("holder-down", text).fix([unlock(&gone)]);
     }
     let last = node.map_or("nothing", |node| &node.phase);
     let text = format!(
         "{holds}, but its agent is not heard (last: {last}); nobody takes the slot from it"
     );
     let look = format!("systemctl status lockkeeperd  # on {name}");
-    trouble("holder-ghost", text).mend([look, unlock(&gone)])
+    trouble("holder-ghost", text).fix([look, unlock(&gone)])
 }
 
 fn unlock(store: &Store, group: &str, id: &str, when: &str) -> String {
@@ -153,15 +153,15 @@ fn of_silent(store: &Store, nodes: &BTreeMap<String, Node>, id: &str, node: &Nod
             "{name} is known as {id} too, which is heard no more: its id is {new} now; the old record \
              only clutters `rebootctl nodes`"
         );
-        return note("node-replaced", text).mend(forget("forgets the old id"));
+        return note("node-replaced", text).fix(forget("forgets the old id"));
     }
     let text = format!(
         "{name} ({id}) is not heard (last: {}): its agent has stopped, or it went down without a slot",
         node.phase
     );
     warning("node-silent", text)
-        .mend([format!("systemctl status lockkeeperd  # on {name}")])
-        .mend(forget(&format!("only if {name} is gone for good")))
+        .fix([format!("systemctl status lockkeeperd  # on {name}")])
+        .fix(forget(&format!("only if {name} is gone for good")))
 }
 
 /// The id of another node of this name that is heard.

@@ -39,7 +39,7 @@ fn mode(machine: &Machine) -> Option<Finding> {
     match &machine.mode {
         Err(why) => Some(
             trouble("configuration-bad", format!("the configuration has errors: {why}"))
-                .mend(["rebootctl config check".to_owned()]),
+                .fix(["rebootctl config check".to_owned()]),
         ),
         Ok(Mode::Off) => Some(note(
             "strategy-off",
@@ -63,7 +63,7 @@ fn agent(machine: &Machine) -> Option<Finding> {
                      holds is not given back"
                 ),
             )
-            .mend([
+            .fix([
                 "systemctl status lockkeeperd".to_owned(),
                 "journalctl -u lockkeeperd -n 50".to_owned(),
                 "systemctl enable --now lockkeeperd".to_owned(),
@@ -82,14 +82,11 @@ fn clock(machine: &Machine) -> Option<Finding> {
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
             )
-            .mend([
-                "timedatectl set-ntp true".to_owned(),
-                "timedatectl timesync-status".to_owned(),
-            ]),
+            .fix(["timedatectl set-ntp true".to_owned(), "timedatectl timesync-status".to_owned()]),
         ),
         Err(why) => Some(note(
             "clock-unknown",
-            format!("whether this machine's clock is synchronised cannot be told: {why}"),
+            format!("whether this machine's clock is synchronised cannot be determined: {why}"),
         )),
     }
 }
@@ -101,21 +98,21 @@ fn untried(machine: &Machine) -> Option<Finding> {
     let text = "lockkeeper has never rebooted this machine, so nobody knows yet whether everything comes \
                 back by itself";
     let try_it = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
-    (acts && never).then(|| note("never-rebooted", text).mend([try_it]))
+    (acts && never).then(|| note("never-rebooted", text).fix([try_it]))
 }
 
 fn checks(machine: &Machine) -> Option<Finding> {
     let sentences = machine.checks.join("; ");
-    let text = format!("{sentences}; no update is begun here until that is mended");
+    let text = format!("{sentences}; no update is begun here until that is fixed");
     let look = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
-    (!machine.checks.is_empty()).then(|| trouble("check-cannot-run", text).mend([look]))
+    (!machine.checks.is_empty()).then(|| trouble("check-cannot-run", text).fix([look]))
 }
 
 fn hooks(machine: &Machine) -> Option<Finding> {
     let sentences = machine.hooks.join("; ");
     let text = format!("{sentences}; a hook that cannot be run has failed");
     let look = "rebootctl hooks    # all that there are".to_owned();
-    (!machine.hooks.is_empty()).then(|| trouble("hook-cannot-run", text).mend([look]))
+    (!machine.hooks.is_empty()).then(|| trouble("hook-cannot-run", text).fix([look]))
 }
 
 fn folder(machine: &Machine) -> Option<Finding> {
@@ -127,37 +124,37 @@ fn folder(machine: &Machine) -> Option<Finding> {
         "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
         "mount /var/lib/lockkeeper-executor",
     ];
-    Some(trouble("folder-moved", text).mend(commands.map(str::to_owned)))
+    Some(trouble("folder-moved", text).fix(commands.map(str::to_owned)))
 }
 
 fn memory(machine: &Machine) -> Option<Finding> {
     let text = machine.root_forgets.as_ref()?;
     let look = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
-    Some(trouble("root-forgets", text).mend([look]))
+    Some(trouble("root-forgets", text).fix([look]))
 }
 
 fn not_examined(file: &str) -> Finding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
-    note("etcd-not-examined", text).mend(["sudo rebootctl doctor".to_owned()])
+    note("etcd-not-examined", text).fix(["sudo rebootctl doctor".to_owned()])
 }
 
 fn kernel(machine: &Machine) -> Option<Finding> {
     let text = machine.kernel_left_out.as_ref()?;
     let line = text.split_once("packages.origins = ").map(|(_, line)| line);
     let line = line.map(|line| format!("# in [packages]: origins = {line}"));
-    Some(warning("kernel-left-out", text).mend(line))
+    Some(warning("kernel-left-out", text).fix(line))
 }
 
 fn failing(sentence: &String) -> Finding {
     let text = format!("{sentence}; as it fails already, it is held against no update");
     let look = "rebootctl config check  # is it meant like that?".to_owned();
-    warning("check-fails", text).mend([look])
+    warning("check-fails", text).fix([look])
 }
 
 fn at_risk(sentence: &String) -> Finding {
     let look = "rebootctl workloads    # what becomes of everything that runs".to_owned();
-    warning("workload-at-risk", sentence).mend([look])
+    warning("workload-at-risk", sentence).fix([look])
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What is wrong with the lock, its etcd and this machine's part in it, and what mends it.
+//! What is wrong with the lock, its etcd and this machine's part in it, and what fixes it.
 //!
 //! Facts in, findings out; `rebootctl doctor` gathers the one and prints the other. docs/doctor.md
 //! lists every finding.

@@ -10,7 +10,8 @@ pub(super) fn examine(machine: &Machine) -> Vec<Finding> {
     let found = match &machine.neighbours {
         Ok(found) => found,
         Err(why) => {
-            let text = format!("whether other programs update this machine cannot be told: {why}");
+            let text =
+                format!("whether other programs update this machine cannot be determined: {why}");
             return vec![note("neighbours-unknown", text)];
         }
     };
@@ -38,7 +39,7 @@ pub(super) fn examine(machine: &Machine) -> Vec<Finding> {
 fn nobody_updates() -> Finding {
     let text = "nothing installs updates here: unattended-upgrades was put out of work for lockkeeper, \
                 whose strategy is \"off\"";
-    warning("nobody-updates", text).mend([
+    warning("nobody-updates", text).fix([
         "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
         "rm /etc/apt/apt.conf.d/99lockkeeper  # have unattended-upgrades back".to_owned(),
     ])
@@ -49,12 +50,12 @@ fn unattended(does: Unattended, acts: bool) -> Option<Finding> {
         Unattended::Nothing => return None,
         Unattended::Reboots if acts => {
             let text = "unattended-upgrades installs updates and reboots beside lockkeeper: without a \
-                        slot, outside the windows, and with no way back";
+                        slot, outside the windows, and with no rollback";
             trouble("unattended-upgrades-reboots", text)
         }
         Unattended::Installs | Unattended::Reboots => {
             let text = "unattended-upgrades installs updates beside lockkeeper: without a slot, \
-                        outside the windows, and with no way back";
+                        outside the windows, and with no rollback";
             warning("unattended-upgrades-runs", text)
         }
     };
@@ -62,17 +63,17 @@ fn unattended(does: Unattended, acts: bool) -> Option<Finding> {
                 equivalent";
     let switch = "rebootctl migrate unattended-upgrades --switch-over";
     let commands = [Some(look), acts.then_some(switch)];
-    Some(finding.mend(commands.into_iter().flatten().map(str::to_owned)))
+    Some(finding.fix(commands.into_iter().flatten().map(str::to_owned)))
 }
 
 fn cron_apt(does: CronApt) -> Option<Finding> {
     let text = "cron-apt installs updates beside lockkeeper: without a slot, outside the windows, and \
-                with no way back";
+                with no rollback";
     let commands = [
         "grep -rn upgrade /etc/cron-apt/action.d  # add -d where it is missing, or else".to_owned(),
         "apt-get remove cron-apt".to_owned(),
     ];
-    (does == CronApt::Installs).then(|| warning("cron-apt-runs", text).mend(commands))
+    (does == CronApt::Installs).then(|| warning("cron-apt-runs", text).fix(commands))
 }
 
 fn package_kit(does: PackageKit) -> Option<Finding> {
@@ -82,18 +83,18 @@ fn package_kit(does: PackageKit) -> Option<Finding> {
                     once more: a user of this machine has asked for it";
         let cancel = "busctl call org.freedesktop.PackageKit /org/freedesktop/PackageKit \
                       org.freedesktop.PackageKit.Offline Cancel  # not this time";
-        return Some(warning("package-kit-waits", text).mend([cancel.to_owned(), mask]));
+        return Some(warning("package-kit-waits", text).fix([cancel.to_owned(), mask]));
     }
     let text = "PackageKit installs at a reboot what a user of this machine has asked for \
                 (system-update.target); none has";
-    (does == PackageKit::Idle).then(|| note("package-kit", text).mend([mask]))
+    (does == PackageKit::Idle).then(|| note("package-kit", text).fix([mask]))
 }
 
 fn snaps() -> Finding {
     let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
                 and outside the windows";
     note("snaps-refresh", text)
-        .mend(["snap refresh --hold  # refresh them yourself, with `snap refresh NAME`".to_owned()])
+        .fix(["snap refresh --hold  # refresh them yourself, with `snap refresh NAME`".to_owned()])
 }
 
 #[cfg(test)]

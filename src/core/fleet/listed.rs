@@ -1,7 +1,7 @@
 //! The machines that a load balancer is told of, when the store that lists them has lost some.
 //!
 //! A machine that leaves service says so, and its key stays. So one that was in service and is not listed
-//! any more has not left: somebody has removed it for good, or the store was set up anew, empty.
+//! any more has not left: somebody has removed it for good, or the store was set up again, empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const SERVICE: &str = "service";
 /// Which store has listed machines, and when in its life.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
-    /// The id of its cluster. One that is set up anew by the same settings has the same.
+    /// The id of its cluster. One that is set up again by the same settings has the same.
     #[serde(rename = "store")]
     pub cluster: u64,
     /// Its count of changes, which only grows.
@@ -26,7 +26,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// It has not lived through all that `before` had: it was set up anew, or restored.
+    /// It has not lived through all that `before` had: it was set up again, or restored.
     fn is_another_than(self, before: Self) -> bool {
         self.cluster != before.cluster || self.revision < before.revision
     }

@@ -51,7 +51,7 @@ pub fn of_machine(record: &NodeRecord) -> String {
     out.flag("reboot_required", "Whether a reboot is pending.", !report.reboot.is_empty());
     out.flag(
         "reboot_unknown",
-        "Whether the need for a reboot cannot be told.",
+        "Whether the need for a reboot cannot be determined.",
         says(Word::RebootUnknown),
     );
     out.flag("window_open", "Whether the schedule lets an update begin.", report.window_open);

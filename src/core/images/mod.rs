@@ -121,7 +121,7 @@ pub struct Here {
     /// The boot loader's choice for all others; `None` for the machine's own system.
     pub default: Option<Name>,
     /// The slot that the boot loader did not start, since its kernel or its initrd was damaged, or had no
-    /// sums; until it is staged or armed anew.
+    /// sums; until it is staged or armed again.
     pub damaged: Option<Name>,
     /// This boot.
     pub boot: BootId,

@@ -77,7 +77,7 @@ pub enum Place {
     Here,
     /// On another machine.
     Elsewhere,
-    /// It cannot be told; why.
+    /// It cannot be determined; why.
     Unknown(String),
 }
 
@@ -151,7 +151,7 @@ impl Member {
         self.place == Place::Here
     }
 
-    /// What ails it, if anything does; `newest` is the furthest log of the cluster.
+    /// What is wrong with it, if anything does; `newest` is the furthest log of the cluster.
     #[must_use]
     pub fn ailment(&self, newest: u64) -> Option<String> {
         match &self.answer {
@@ -190,7 +190,7 @@ impl Cluster {
     /// Whether a member runs on this machine.
     ///
     /// # Errors
-    /// Why that cannot be told.
+    /// Why that cannot be determined.
     pub fn carries_member(&self) -> Result<bool, String> {
         match self.place_unknown() {
             Some(why) if !self.member_here() => Err(why),
@@ -478,17 +478,17 @@ mod tests {
 
     #[test]
     fn every_ailment_has_its_words() {
-        let ails = |cluster: &Cluster| reasons(cluster).join("; ");
+        let problems = |cluster: &Cluster| reasons(cluster).join("; ");
         let leaderless = status(cluster(3, 1), 2, |s| s.leader = Leader::None);
-        assert!(ails(&leaderless).contains("m2 is not well (it sees no leader)"));
+        assert!(problems(&leaderless).contains("m2 is not well (it sees no leader)"));
         let behind = status(cluster(3, 1), 1, |s| s.raft_index = Some(5101));
-        assert!(ails(&behind).contains("m2 is not well (it is 5001 entries behind)"));
+        assert!(problems(&behind).contains("m2 is not well (it is 5001 entries behind)"));
         let near = status(cluster(3, 1), 1, |s| s.raft_index = Some(5100));
         assert_eq!(near.risk(), Evidence::No);
         let sick = status(cluster(3, 1), 3, |s| s.errors = vec!["disk".to_owned()]);
-        assert!(ails(&sick).contains("m3 is not well (disk)"));
+        assert!(problems(&sick).contains("m3 is not well (disk)"));
         let new = with(silent(cluster(3, 1), 3), 3, |m| m.name = String::new());
-        assert!(ails(&new).contains("3 (unnamed) is not well (it has not started yet"));
+        assert!(problems(&new).contains("3 (unnamed) is not well (it has not started yet"));
         let alarmed = Cluster {
             alarms: vec![Alarm { member: 2, word: "NOSPACE".to_owned() }],
             ..cluster(3, 1)

@@ -75,7 +75,7 @@ pub enum Step {
     /// We hold slots of some groups only (an admin took one away, or the groups changed): give them
     /// back before waiting, since who holds while it waits can block others for ever.
     GiveBack,
-    /// Our tickets are not of one transaction: take them out and queue anew.
+    /// Our tickets are not of one transaction: take them out and queue again.
     Requeue,
     /// We have no ticket.
     Join,

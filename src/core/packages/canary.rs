@@ -191,7 +191,7 @@ mod tests {
         let mut soaking = Soaking::new("canary");
         soaking.look([&canary(&[("a:all", "2")])], at(0));
         soaking.look([&canary(&[("a:all", "1")])], at(20));
-        assert!(!may(&soaking.ripe(DAY, at(30)), "2"), "it was gone back from");
+        assert!(!may(&soaking.ripe(DAY, at(30)), "2"), "it was rolled back");
         soaking.look([&canary(&[("a:all", "2")])], at(30));
         assert!(!may(&soaking.ripe(DAY, at(53)), "2"));
         assert!(may(&soaking.ripe(DAY, at(54)), "2"));

@@ -30,7 +30,7 @@ pub struct Unfinished {
     /// ago.
     #[serde(default)]
     pub changed: Option<u64>,
-    /// Stands for the version of each package. `None` while that cannot be told.
+    /// Stands for the version of each package. `None` while that cannot be determined.
     #[serde(default)]
     pub installed: Option<String>,
 }

@@ -198,7 +198,7 @@ fn of_userspace(reason: Reason<'_>) -> bool {
     }
 }
 
-/// The id of a boot, of which `soft_reboots` have started userspace anew.
+/// The id of a boot, of which `soft_reboots` have started userspace again.
 #[must_use]
 pub fn boot(kernel: &str, soft_reboots: u64) -> BootId {
     BootId(if soft_reboots == 0 { kernel.to_owned() } else { format!("{kernel}+{soft_reboots}") })

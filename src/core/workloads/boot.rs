@@ -137,7 +137,7 @@ impl Boot {
         if let Some(id) = &own.lacks {
             let id: String = id.chars().take(12).collect();
             let why =
-                format!("it shares the network of container {id}, which is gone: make it anew");
+                format!("it shares the network of container {id}, which is gone: recreate it");
             return (Comes::Lost, why);
         }
         if own.removes_itself {

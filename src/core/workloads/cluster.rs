@@ -38,7 +38,7 @@ pub struct Managers {
     pub of_all: Vec<String>,
     /// Those that may have units run elsewhere.
     pub of_units: Vec<String>,
-    /// Why it cannot be told whether there are any.
+    /// Why it cannot be determined whether there are any.
     pub unknown: Option<String>,
 }
 
@@ -94,7 +94,7 @@ impl Managers {
         Self { of_all, of_units, unknown: None }
     }
 
-    /// It cannot be told: as if there were one.
+    /// It cannot be determined: as if there were one.
     #[must_use]
     pub fn unknown(why: String) -> Self {
         Self { unknown: Some(why), ..Self::default() }
@@ -120,7 +120,7 @@ impl Managers {
         }
         if let Some(why) = &self.unknown {
             let why = format!(
-                "nothing pulls it in at boot, and whether a cluster manager is here cannot be told: {why}"
+                "nothing pulls it in at boot, and whether a cluster manager is here cannot be determined: {why}"
             );
             return left(Owner::Orchestrator, &why);
         }

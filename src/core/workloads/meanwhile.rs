@@ -26,7 +26,7 @@ pub struct Meanwhile {
     pub asked: BTreeSet<Engine>,
     /// Since when each engine that has a service is at work.
     pub engines: BTreeMap<Engine, Timestamp>,
-    /// When packages were changed last; not known where that cannot be told.
+    /// When packages were changed last; not known where that cannot be determined.
     pub installed: Option<Timestamp>,
 }
 
@@ -62,7 +62,7 @@ impl Record {
     }
 
     /// What runs now, without the containers that somebody had stopped before `taken`, and that their engine
-    /// has started when it was started anew itself.
+    /// has started when it was restarted itself.
     #[must_use]
     pub fn without_restarted(mut self, before: &Self, seen: &Meanwhile) -> Self {
         self.containers.retain(|own| {

@@ -100,7 +100,7 @@ pub struct RecordedUnit {
 pub struct RecordedContainer {
     /// Whose it is.
     pub engine: Engine,
-    /// Its name; the id changes when a unit makes it anew.
+    /// Its name; the id changes when a unit recreates it.
     pub name: String,
     /// Its id at that time.
     #[serde(default)]
@@ -218,7 +218,7 @@ impl Record {
                 (known.engine, &known.name) == (container.engine, &container.name)
             };
             match self.containers.iter_mut().find(same) {
-                // One that was made anew meanwhile.
+                // One that was recreated meanwhile.
                 Some(known) if known.id != container.id => *known = container,
                 Some(_) => {}
                 None => self.containers.push(container),

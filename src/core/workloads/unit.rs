@@ -101,7 +101,7 @@ impl Unit {
         self.sub == "exited" && by_hand && !with_device
     }
 
-    /// Its command has ended, and nothing says that it may be done a second time: the unit has no way back
+    /// Its command has ended, and nothing says that it may be done a second time: the unit has no rollback
     /// (`ExecStop=`), nor is it made to be started at each boot (`[Install]`).
     #[must_use]
     pub fn is_done(&self) -> bool {
@@ -109,7 +109,7 @@ impl Unit {
         self.sub == "exited" && self.ends.is_empty() && !each_boot
     }
 
-    /// It runs, and reads its configuration anew.
+    /// It runs, and reads its configuration again.
     fn is_reloading(&self) -> bool {
         matches!(self.active.as_str(), "reloading" | "refreshing")
     }

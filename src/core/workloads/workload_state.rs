@@ -25,7 +25,7 @@ pub enum WorkloadState {
     Starting(String),
     /// Down, and nobody is going to start it: start it.
     Down(String),
-    /// Wrong in a way that starting it does not mend.
+    /// Wrong in a way that starting it does not fix.
     Wrong(String),
     /// It is no longer there, or switched off on purpose: worth a report, nobody's failure.
     Gone(String),

@@ -23,7 +23,7 @@ pub fn runs(command: &[String]) -> Option<Named> {
     Some((engine, name))
 }
 
-/// What a unit's command line says about making its container anew.
+/// What a unit's command line says about making its container again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Made {
     /// The container.
@@ -34,7 +34,7 @@ pub struct Made {
     pub pulls: bool,
 }
 
-/// The container that `docker run --name NAME …` makes anew at each start. `docker start NAME` does not.
+/// The container that `docker run --name NAME …` makes again at each start. `docker start NAME` does not.
 #[must_use]
 pub fn makes(command: &[String]) -> Option<Made> {
     let (engine, verb, rest) = split(command)?;
@@ -129,7 +129,7 @@ fn split(command: &[String]) -> Option<(Engine, &str, &[String])> {
     Some((engine, verb, rest))
 }
 
-/// The value of `--name`. It comes before the image, but which word that is cannot be told: an option
+/// The value of `--name`. It comes before the image, but which word that is cannot be determined: an option
 /// of the program inside is taken for ours only when ours is missing, and then no such container is there.
 fn named(words: &[String]) -> Option<String> {
     words.iter().zip(words.iter().skip(1).map(Some).chain([None])).find_map(|(word, next)| {
@@ -149,7 +149,7 @@ pub fn is_made_up(name: &str) -> bool {
     name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
 }
 
-/// Containers that a unit makes anew at each start without naming them (`docker run IMAGE`), with that unit:
+/// Containers that a unit makes again at each start without naming them (`docker run IMAGE`), with that unit:
 /// for each command the one that was started at the same time.
 #[must_use]
 pub fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {

@@ -47,7 +47,7 @@ pub(super) async fn fetch(
     let node = node.map_err(|error| chain(&error))?;
     let seen = bring(context, channel, &node).await?;
     let Some(pacer) = &channel.pacer else { return Ok(String::new()) };
-    // It may count whom it lets go: it is asked only for what would be taken, and never for a way back. What
+    // It may count whom it lets go: it is asked only for what would be taken, and never for a rollback. What
     // the channel says by now is here already, also when nobody answers.
     let free = seen.report.target.filter(|_| !seen.back);
     let next = ask(context, channel, pacer, &node, free.is_some()).await?;

@@ -63,7 +63,7 @@ pub(super) type Answer = Result<Outcome, String>;
 
 impl Context {
     /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
-    /// carries one. While that cannot be told it does not queue; `seen` hears why.
+    /// carries one. While that cannot be determined it does not queue; `seen` hears why.
     pub(super) async fn turn_groups(
         &self,
         seen: &impl Fn(Result<Views, StoreError>),
@@ -143,7 +143,7 @@ impl Context {
         let said = match network::is_metered(&self.bus).await {
             Ok(false) => return None,
             Ok(true) => "the connection is metered".to_owned(),
-            Err(why) => format!("whether the connection is metered cannot be told: {why}"),
+            Err(why) => format!("whether the connection is metered cannot be determined: {why}"),
         };
         Some(format!("{said} (download.on_metered is \"wait\")"))
     }

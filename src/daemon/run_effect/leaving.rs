@@ -159,7 +159,7 @@ async fn give_notice(context: &Context, notice: Duration) -> Result<(), String> 
 }
 
 /// Hands etcd's leadership to another machine. Nothing depends on it: without, etcd elects a leader
-/// anew when this machine is gone.
+/// again when this machine is gone.
 async fn step_aside(store: &SlotStore) {
     let aside = match node::addresses() {
         Ok(addresses) => store.step_aside(&addresses).await,
@@ -182,7 +182,7 @@ async fn step_aside(store: &SlotStore) {
 pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outcome>, String> {
     let call = tokio::time::timeout(QUICK, executor.awaited()).await;
     let awaited: Vec<Awaited> = match call {
-        Err(_) => return Err("what is still starting cannot be told: no answer".to_owned()),
+        Err(_) => return Err("what is still starting cannot be determined: no answer".to_owned()),
         Ok(Err(error)) if is_unknown(&error) => return Ok(None),
         Ok(answer) => parse(&answer.map_err(|error| said(&error))?)?,
     };

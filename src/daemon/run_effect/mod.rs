@@ -263,7 +263,7 @@ impl Runner {
 
 async fn check(context: Context) -> Answer {
     if let Err(why) = context.packages().await {
-        warn!("what is not finished in the packages cannot be told: {why}");
+        warn!("what is not finished in the packages cannot be determined: {why}");
     }
     if let Some(why) = context.metered().await {
         return Ok(Outcome::Metered(why));
@@ -383,7 +383,7 @@ async fn restart_stale(
     }
 }
 
-/// `failed`: the update has failed here; undoing it is a way to mend the node. `fails`: it is not being
+/// `failed`: the update has failed here; undoing it is a way to fix the node. `fails`: it is not being
 /// undone (any more).
 async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: bool) -> Answer {
     if fails {

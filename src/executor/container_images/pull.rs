@@ -73,7 +73,7 @@ struct Which<'a> {
     digest: Option<&'a str>,
 }
 
-/// `around`: where its containers are to be made anew, if they are.
+/// `around`: where its containers are to be recreated, if they are.
 async fn one(
     context: &Context,
     client: &Client,

@@ -177,7 +177,7 @@ pub fn offered(layout: &Layout, image: &SystemImage) -> Offered {
     };
     judge().unwrap_or_else(|error: SlotError| {
         let why = chain(&error);
-        Offered::Held(format!("what the slots have cannot be told: {why}"))
+        Offered::Held(format!("what the slots have cannot be determined: {why}"))
     })
 }
 

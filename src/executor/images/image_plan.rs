@@ -145,7 +145,7 @@ pub fn against_packages(layout: &Layout) -> Result<Option<String>, SlotError> {
 }
 
 /// What of slots is against a reboot that is not for one: what is tried by hand is for whoever tries it to
-/// start, and to confirm. The way back from a system that was given up is a reboot.
+/// start, and to confirm. The rollback of a system that was given up is a reboot.
 ///
 /// # Errors
 /// When the slots cannot be looked at.
@@ -319,7 +319,7 @@ impl<'a> ImagePlan<'a> {
     /// What has come of the try. Asked again after each boot, as long as it is not confirmed.
     ///
     /// # Errors
-    /// When that cannot be told.
+    /// When that cannot be determined.
     pub async fn finish(&self, bus: &Connection) -> Result<ApplyReport, ImageError> {
         if let Some(report) = self.judge()? {
             return Ok(report);
@@ -351,12 +351,12 @@ impl<'a> ImagePlan<'a> {
         Ok(Some(ApplyReport::Failed { reason, alone: false }))
     }
 
-    /// What ails the machine, as far as it is to run the image. `or_undone`: it may as well run what was
+    /// What is wrong with the machine, as far as it is to run the image. `or_undone`: it may as well run what was
     /// there before.
     ///
     /// # Errors
-    /// When that cannot be told.
-    pub fn ails(&self, or_undone: bool) -> Result<Vec<String>, ImageError> {
+    /// When that cannot be determined.
+    pub fn problems(&self, or_undone: bool) -> Result<Vec<String>, ImageError> {
         let runs = self.runs()?;
         let left = plans::is_gone_back_from(self.layout, self.id)?;
         let version = &self.image.version;
@@ -464,12 +464,12 @@ mod tests {
         lab.slots().try_image(&plan.image.sha256, Duration::ZERO).unwrap();
         lab.boots(Some(Name::A));
         assert_eq!(reason(plan.judge().unwrap().unwrap()), "applied");
-        assert!(plan.ails(false).unwrap().is_empty());
+        assert!(plan.problems(false).unwrap().is_empty());
         lab.boots(None);
         let why = "failed: image 7 was left: it was started";
         assert!(reason(plan.judge().unwrap().unwrap()).starts_with(why), "{:?}", plan.judge());
-        assert_eq!(plan.ails(false).unwrap(), ["image 7 does not run"]);
-        assert!(plan.ails(true).unwrap().is_empty());
+        assert_eq!(plan.problems(false).unwrap(), ["image 7 does not run"]);
+        assert!(plan.problems(true).unwrap().is_empty());
         assert!(plan.against().unwrap().unwrap().contains("tried already"));
         assert!(plans::system_under_way(lab.layout()).unwrap().is_none());
     }
@@ -483,12 +483,12 @@ mod tests {
         assert_eq!(evidence(lab.layout()), Evidence::No);
         plans::count_attempts(lab.layout(), &id, Way::Back, 1).unwrap();
         assert!(matches!(evidence(lab.layout()), Evidence::Yes { .. }));
-        assert!(plan.ails(true).unwrap()[0].contains("has to reboot"));
-        assert_eq!(against_reboot(lab.layout()).unwrap(), None, "it is the way back");
+        assert!(plan.problems(true).unwrap()[0].contains("has to reboot"));
+        assert_eq!(against_reboot(lab.layout()).unwrap(), None, "it is the rollback");
         lab.slots().give_up(&plan.image.sha256).unwrap();
         lab.boots(None);
         assert_eq!(evidence(lab.layout()), Evidence::No);
-        assert!(plan.ails(true).unwrap().is_empty());
+        assert!(plan.problems(true).unwrap().is_empty());
         plans::set_result(lab.layout(), &id, Way::Back, &Outcome::Complete).unwrap();
         // Tried by hand, it is nothing to be left.
         lab.slots().arm(Some(Name::A), true).unwrap();

@@ -91,7 +91,7 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
     }
 }
 
-/// Applies a staged plan and waits for its end: see [`Run::to_its_end`]. One that was gone back from
+/// Applies a staged plan and waits for its end: see [`Run::to_its_end`]. One that was rolled back
 /// must be staged again first.
 ///
 /// # Errors
@@ -121,7 +121,7 @@ pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> 
     }
 }
 
-/// What ails the packages of a plan, one sentence each. For `Verify`: that the plan was installed
+/// What is wrong with the packages of a plan, one sentence each. For `Verify`: that the plan was installed
 /// exactly, the transaction has judged.
 /// `or_undone`: a plan that was undone as a whole is well, too.
 pub async fn verify_installed(
@@ -131,10 +131,10 @@ pub async fn verify_installed(
 ) -> Result<Vec<String>, PackageError> {
     let plan = plans::load(layout, id)?;
     if let Some(left) = snapshot::left_behind(layout).await? {
-        let why = "the node still runs on the root that was gone back from, and has to reboot";
+        let why = "the node still runs on the root that was rolled back, and has to reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
-    package_manager::of(layout)?.ails(&plan, or_undone).await
+    package_manager::of(layout)?.problems(&plan, or_undone).await
 }
 
 #[cfg(test)]

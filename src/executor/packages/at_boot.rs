@@ -173,7 +173,7 @@ async fn readiness(layout: &Layout, id: &PlanId) -> Result<Result<(), String>, P
     Ok(Ok(()))
 }
 
-/// Has the plan's transaction ended, however, or been gone back from?
+/// Has the plan's transaction ended, however, or been rolled back?
 fn has_ended(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     Ok(plans::result(layout, id, Way::There)?.is_some() || plans::is_gone_back_from(layout, id)?)
 }
@@ -250,7 +250,7 @@ fn begin(layout: &Layout) -> Result<Option<PlanId>, AtBootError> {
 /// here; where it was never begun, it is not begun here: what was wanted is a boot for it.
 ///
 /// # Errors
-/// When that cannot be told, or the transaction cannot be started or followed.
+/// When that cannot be determined, or the transaction cannot be started or followed.
 pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
     let (layout, id) = (run.layout, run.id);
     if let Err(error) = plans::load(layout, id) {

@@ -87,13 +87,16 @@ async fn resolve(
         && let Err(error) = following.compare(manager.as_ref(), plan.as_ref(), &kept_back).await
     {
         let why = chain(&error);
-        tracing::warn!("whether a release is complete cannot be told: {why}");
+        tracing::warn!("whether a release is complete cannot be determined: {why}");
         following.report.problem = Some(why);
     }
     // What an admin leaves to the cycle by hand; a channel says itself what its nodes run.
     let offered = if following.is_none() { image_plan::offered(layout) } else { Ok(None) };
     let offered = offered.unwrap_or_else(|error| {
-        tracing::warn!("whether an image is left to the cycle cannot be told: {}", chain(&error));
+        tracing::warn!(
+            "whether an image is left to the cycle cannot be determined: {}",
+            chain(&error)
+        );
         None
     });
     Ok(Resolved { plan: offered.or(plan), kept_back })

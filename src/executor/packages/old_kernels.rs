@@ -42,7 +42,7 @@ pub async fn meet(layout: &Layout, bus: &Connection) {
     }
 }
 
-/// The packages of kernels that go once a staged plan is confirmed; none where that cannot be told.
+/// The packages of kernels that go once a staged plan is confirmed; none where that cannot be determined.
 pub async fn after(context: &Context, id: &PlanId) -> Vec<String> {
     let layout = &context.layout;
     if !are_removed(context) {

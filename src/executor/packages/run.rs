@@ -152,7 +152,7 @@ impl Run<'_> {
     /// Waits until nothing of it runs any more, whatever came of it.
     ///
     /// # Errors
-    /// When that cannot be told, or does not come.
+    /// When that cannot be determined, or does not come.
     pub async fn rests(&self) -> Result<(), RunError> {
         self.follow(&unit_name(self.id, self.way)).await.map(|_| ())
     }
@@ -232,7 +232,7 @@ pub async fn transact(
     Ok(outcome)
 }
 
-/// A plan that is gone back from is not tried any more, though its own transaction was cut off.
+/// A plan that is rolled back is not tried any more, though its own transaction was cut off.
 fn give_up(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     let begun = plans::attempts(layout, id, Way::There)? > 0;
     if begun && plans::result(layout, id, Way::There)?.is_none() {
@@ -246,20 +246,20 @@ async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -
     let refused = |reason| Outcome::Refused { reason };
     let may_begin = match way {
         Way::There => may_go_back(layout, id),
-        // What is wrong with the way back itself its own transaction says.
+        // What is wrong with the rollback itself its own transaction says.
         Way::Back => Ok(true),
     };
     match (may_begin, package_manager::of(layout)) {
         (Ok(true), Ok(manager)) => manager.attempt(id, way, lock_limit).await,
         (Ok(false), _) => refused(
-            "its way back leads to other versions than it would replace: it is to be staged anew"
+            "its rollback leads to other versions than it would replace: it is to be staged again"
                 .to_owned(),
         ),
         (Err(error), _) | (_, Err(error)) => refused(chain(&error)),
     }
 }
 
-/// Does the way back, if there is one, lead to what the plan replaces? The same set may be found again
+/// Does the rollback, if there is one, lead to what the plan replaces? The same set may be found again
 /// from other versions, and its id does not say from which.
 fn may_go_back(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let plan = plans::load(layout, id)?;

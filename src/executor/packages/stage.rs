@@ -10,7 +10,7 @@ use crate::{
     core::packages::plan::PlanId,
 };
 
-/// Downloads, verifies and publishes the stage of a plan, and secures the way back from it.
+/// Downloads, verifies and publishes the stage of a plan, and secures the rollback of it.
 /// Idempotent.
 pub async fn stage(
     layout: &Layout,

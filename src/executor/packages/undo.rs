@@ -1,4 +1,4 @@
-//! `Undo`: the way back from a plan that failed.
+//! `Undo`: the rollback of a plan that failed.
 
 use super::run::{Run, RunError};
 use crate::{

@@ -56,7 +56,7 @@ fn own(layout: &Layout) -> PathBuf {
 /// Looks, and remembers what is broken.
 ///
 /// # Errors
-/// When it cannot be told.
+/// When it cannot be determined.
 pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
     let layout = &context.layout;
     let condition = package_manager::condition(layout).await?;
@@ -71,7 +71,7 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
 /// Why no reboot may come now, whoever wants it.
 ///
 /// # Errors
-/// When it cannot be told.
+/// When it cannot be determined.
 pub async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
     let condition = package_manager::condition(&context.layout).await?;
     Ok(begun(context, condition).await?.against_reboot())
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(outlived(&next), ["old"]);
         let later = remember(Some(&next), boot("b"), &broken(&["old", "new"]));
         assert_eq!(outlived(&later), ["old"]);
-        let mended = remember(Some(&later), boot("b"), &broken(&["new"]));
-        assert!(mended.outlived.is_empty());
+        let fixed = remember(Some(&later), boot("b"), &broken(&["new"]));
+        assert!(fixed.outlived.is_empty());
     }
 }

@@ -31,7 +31,7 @@ pub async fn leaves_packages(layout: &Layout) -> bool {
     leaves(image_plan::evidence(layout)) || leaves(root(layout).await)
 }
 
-/// A way back by snapshot is gone with the next boot.
+/// A rollback by snapshot is gone with the next boot.
 async fn root(layout: &Layout) -> Evidence {
     match snapshot::left_behind(layout).await {
         Ok(None) => Evidence::No,

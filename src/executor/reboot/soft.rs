@@ -36,7 +36,7 @@ pub struct Note {
 }
 
 impl Note {
-    /// It has come: userspace has started anew, and the kernel has not.
+    /// It has come: userspace has restarted, and the kernel has not.
     fn has_come(&self, now: &BootId) -> bool {
         self.boot != *now && self.boot.same_kernel(now)
     }

@@ -21,7 +21,7 @@ use crate::{
 
 /// How long all services together may take to restart.
 const RESTARTING: Duration = Duration::from_secs(300);
-/// How long systemd may take to execute itself anew.
+/// How long systemd may take to re-execute itself.
 const REEXECUTING: Duration = Duration::from_secs(60);
 
 /// What uses old files now, and what is to become of it.
@@ -57,7 +57,7 @@ pub fn evidence(report: &Result<Report, WorkloadError>) -> Evidence {
     }
 }
 
-/// After an update without a reboot: has systemd execute itself anew, and restarts what uses old
+/// After an update without a reboot: has systemd re-execute itself, and restarts what uses old
 /// files and can be restarted; the agent, which waits for the answer, last. What does not come up
 /// again is logged, and left to `Verify` to judge. Without an update, or when the node has rebooted
 /// since, nothing is done. Answers with what is left.
@@ -72,9 +72,9 @@ pub async fn restart(context: &Context, plan: &PlanId) -> Result<Report, Workloa
     }
     if report.with(Fate::Reexecute).next().is_some() {
         restarted::note(&context.restarted, &[MANAGER.to_owned()])?;
-        info!("systemd uses files that were replaced: it executes itself anew");
+        info!("systemd uses files that were replaced: it re-executes itself");
         if let Err(error) = context.systemd.reexecute(REEXECUTING).await {
-            warn!("systemd did not execute itself anew: {}", chain(&error));
+            warn!("systemd did not re-execute itself: {}", chain(&error));
         }
     }
     if facts.values().any(|facts| facts.outdated) {

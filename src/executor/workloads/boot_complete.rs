@@ -1,7 +1,7 @@
 //! systemd's own verdict on a boot: whether boot-complete.target is reached.
 //!
 //! Nothing need pull it in, and then nobody would ever reach it: it is started where that has not been
-//! tried. What is required for it is not tried again once it has failed: that is the admin's to mend, and
+//! tried. What is required for it is not tried again once it has failed: that is the admin's to fix, and
 //! others may act on each failure.
 
 use std::time::Duration;

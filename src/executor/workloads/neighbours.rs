@@ -34,7 +34,7 @@ pub(crate) async fn start_in_place(
     };
     let Some(other) = other else { return Err(answer) };
     info!(
-        "container {other} ({}) has the address of {own}: starting it anew after that",
+        "container {other} ({}) has the address of {own}: starting it again after that",
         own.engine
     );
     let ended = client.end(&other, ENDING).await;

@@ -14,7 +14,7 @@ pub(crate) fn load(context: &Context) -> Result<Option<Record>, WorkloadError> {
     Ok(record.map(|record| record.without(&context.ignore).of_users(&context.users)))
 }
 
-/// Notes that containers were made anew: what is left of one after a power cut is known by its id.
+/// Notes that containers were recreated: what is left of one after a power cut is known by its id.
 pub(crate) fn note_ids(
     context: &Context,
     engine: Engine,

@@ -45,7 +45,7 @@ const AGAIN: Duration = Duration::from_secs(20);
 const PASSES: usize = 4;
 /// How often a user's process, which is not asked again, tries what does not come up.
 const TRIES: usize = 6;
-/// What stands for reading unit files anew among the names of what is tried.
+/// What stands for reading unit files again among the names of what is tried.
 const RELOAD: &str = "daemon-reload";
 
 /// Lets systemd and the engines do their part, at most for `grace`, then starts what is still down, in the order
@@ -152,7 +152,7 @@ async fn bring_back(
     Ok(started)
 }
 
-/// Has systemd read its files anew where some have appeared since: on the disk of the application itself.
+/// Has systemd read its files again where some have appeared since: on the disk of the application itself.
 async fn with_late_files(
     context: &Context,
     record: &Record,
@@ -161,7 +161,7 @@ async fn with_late_files(
     if !seen.observed.lacks_a_reload(record) || !is_due(context, RELOAD) {
         return Ok(seen);
     }
-    info!("files of units have appeared since systemd read them: having it read them anew");
+    info!("files of units have appeared since systemd read them: having it read them again");
     context.bringing().tries.note(RELOAD, None, clock::mono());
     context.systemd.reload().await?;
     look_closely(context, record).await

@@ -23,7 +23,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// See [`tie::ties`]. What cannot be told is not said.
+    /// See [`tie::ties`]. What cannot be determined is not said.
     pub(crate) async fn ties(
         &mut self,
         context: &Context,
@@ -36,7 +36,7 @@ impl Known {
                     *self = Self { plan: Some(plan.clone()), missing: missing.to_vec(), ties };
                 }
                 Err(why) => {
-                    debug!("what ties the failure to the update cannot be told: {why}");
+                    debug!("what ties the failure to the update cannot be determined: {why}");
                     return Vec::new();
                 }
             }

@@ -63,7 +63,7 @@ def no_member(node: Node) -> None:
 
 
 class Etcd:
-    """The cluster, asked over its JSON gateway; a member that is down is passed over."""
+    """The cluster, asked over its JSON gateway; a member that is down is skipped."""
 
     def __init__(self, net: Net, members: list[Machine], certificates: Certificates | None = None) -> None:
         self._net = net

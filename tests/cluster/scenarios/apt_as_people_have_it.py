@@ -126,7 +126,7 @@ def closed_file(lab: Lab, node: Node) -> None:
     problem = until("status names the file", lambda: node.status()["config_problem"], 20)
     assert DROP_IN in problem and "stays in force" in problem, problem
     node.script(f"rm {DROP_IN}; systemctl reload lockkeeperd")
-    until("the mended configuration is in force", lambda: not node.status()["config_problem"], 20)
+    until("the fixed configuration is in force", lambda: not node.status()["config_problem"], 20)
     lab.say("a file that cannot be read took no agent away")
 
 

@@ -1,5 +1,5 @@
 """Bad input changes nothing and says what is wrong: on the command line with an exit status, in `status`,
-and in the journal. When it is mended, the node goes on.
+and in the journal. When it is fixed, the node goes on.
 """
 
 from collections.abc import Callable
@@ -35,14 +35,14 @@ def unknown_key(lab: Lab, node: Node) -> None:
     line = bad_configuration(node, lambda text: text.replace("wait =", "wiat ="), "wiat", "wait")
     assert f"{CONFIG}:{line}" in node.rebootctl("config", "check", check=False).stderr
     lab.configure(node, **QUIET, verb="reload")
-    until("the mended file is in force", lambda: not node.status()["config_problem"], 10)
+    until("the fixed file is in force", lambda: not node.status()["config_problem"], 10)
 
 
 def unknown_strategy(lab: Lab, node: Node) -> None:
     """A strategy that does not exist."""
     bad_configuration(node, lambda text: text.replace('"off"', '"etcd-lok"'), "etcd-lok", "etcd-lock")
     lab.configure(node, **QUIET, verb="reload")
-    until("the mended file is in force", lambda: not node.status()["config_problem"], 10)
+    until("the fixed file is in force", lambda: not node.status()["config_problem"], 10)
 
 
 def bad_configuration(node: Node, spoil: Callable[[str], str], wrong: str, meant: str) -> int:

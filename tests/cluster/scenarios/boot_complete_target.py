@@ -55,7 +55,7 @@ def scenario(lab: Lab) -> None:
     until("so has the boot", lambda: state(node, UNIT) == "failed", 30, 0.2)
     assert not blessed(node) and not active(node, "boot-complete.target")
     node.script(f"touch {OK}")
-    until("the mended node gives its slot back", lab.at_rest, 60, 0.3)
+    until("the fixed node gives its slot back", lab.at_rest, 60, 0.3)
     assert not blessed(node), "a boot that has failed is not marked later"
     node.rebootctl("resume")
     lab.say("a boot in which the machine has failed is not marked as good")

@@ -1,7 +1,7 @@
 """A fleet follows a signed release channel that was made from an empty folder by the commands of the manual: each
 release goes from alpha to beta to stable and is installed to the byte, though the archive has moved on; a bad one
-that half of stable has is recalled, and those that run it go back; the server is killed in the middle of a
-download, and a mirror goes on. A later one that is recalled without a way back leads nobody to where the bad one led.
+that half of stable has is recalled, and those that run it roll back; the server is killed in the middle of a
+download, and a mirror goes on. A later one that is recalled without a rollback leads nobody to where the bad one led.
 """
 
 import re
@@ -33,7 +33,7 @@ rm -f /etc/nginx/sites-enabled/default
 systemctl unmask --quiet nginx.service
 systemctl start nginx.service
 """
-LONG = "It mends what the last one broke. " * 600
+LONG = "It fixes what the last one broke. " * 600
 
 
 def scenario(lab: Lab) -> None:
@@ -86,7 +86,7 @@ def scenario(lab: Lab) -> None:
     said = verdict(alpha, "release") or ""
     assert said == "release 2.1.0 of alpha runs here", said
     assert on(alpha, "3.0", SET), alpha.versions(SET)
-    lab.say("2.1.0 was recalled without a way back, and who runs it stays")
+    lab.say("2.1.0 was recalled without a rollback, and who runs it stays")
 
     lab.offer("4.0", SET)
     release(lab, origin, alpha, "3.0.0", "4.0", LONG, publish=False)

@@ -1,5 +1,5 @@
 """The second Compose and a Quadlet, on Debian 13: a newer image is taken under the slot by `docker compose`, and by the
-Quadlet's unit, and one that does not do is gone back from by both; so is one whose taking a power cut interrupts,
+Quadlet's unit, and one that does not do is rolled back by both; so is one whose taking a power cut interrupts,
 which is taken in the next cycle. Projects that are not what their containers were made of any more, those that are
 made of more files than are looked at, and those that a service holds in the foreground, are left alone and named.
 """
@@ -74,8 +74,8 @@ def scenario(lab: Lab) -> None:
     node.wait_up()
     lab.wait_updated([node], "2.0", PLAIN, 240)
     old = {"shop-web-1": "old", "changed-web-1": "old", "parts-web-1": "old", "cell": "old"}
-    assert labels(node) == old, f"an interrupted change was not gone back from: {labels(node)}"
-    lab.say("gone back from what the power cut has interrupted")
+    assert labels(node) == old, f"an interrupted change was not rolled back: {labels(node)}"
+    lab.say("rolled back what the power cut has interrupted")
     until("both are to be recreated again", lambda: recreated(node, 2), 90, 0.3)
     lab.offer("2.1", PLAIN)
     lab.wait_updated([node], "2.1", PLAIN, 240)

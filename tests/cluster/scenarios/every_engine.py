@@ -196,11 +196,11 @@ def judge(node: Node) -> None:
 
 
 def anew(node: Node, before: dict[str, tuple[str, str]]) -> None:
-    """After a power cut Quadlets and `--rm` make their containers anew, all others are the same ones."""
+    """After a power cut Quadlets and `--rm` make their containers again, all others are the same ones."""
     after = running(node)
     for name in expected():
         made = name.startswith(("quadlet-", "chain-", "wrapped-"))
-        assert (after[name][0] != before[name][0]) == made, f"{name} {'is the one of before' if made else 'was made anew'}"
+        assert (after[name][0] != before[name][0]) == made, f"{name} {'is the one of before' if made else 'was recreated'}"
     node.script("cd /srv/shop; docker compose --progress=quiet up --detach --no-recreate $(docker compose ps --services) >&2", timeout=120)
     assert running(node) == after, "Compose has found something to do"
 

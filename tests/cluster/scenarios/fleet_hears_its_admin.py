@@ -1,6 +1,6 @@
 """What an admin types stops the fleet, or says what does: `halt` and `resume` reach every group of a machine, and
 on a machine that takes turns with nobody they name the command for the others. When etcd has lost everything and is
-set up anew, the first machine that reboots does so without a failed request: the load balancer still knows the other.
+set up again, the first machine that reboots does so without a failed request: the load balancer still knows the other.
 A machine that vanishes with its slot keeps it until its cloud says that it is gone; then the fleet goes on, with another
 one in its place, which says goodbye when it is switched off.
 """
@@ -107,7 +107,7 @@ def etcd_set_up_anew(lab: Lab, front: Node, first: Node, second: Node) -> None:
         first.look()
         lab.wait_updated([first], "2.0", PACKAGES, 150, group="db")
         until("both are in service", lambda: upstream(front) == both, 60)
-    lab.say(f"etcd set up anew: {client.told()}")
+    lab.say(f"etcd set up again: {client.told()}")
     assert client.failed == 0, client.failures
     wanted = {f"/service/{node.id}": "in-service" for node in (first, second)}
     # The second one asks with its next lease whether it is still known.

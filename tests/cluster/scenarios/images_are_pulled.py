@@ -1,5 +1,5 @@
 """A newer image in a real registry is pulled beforehand, for Docker and for Podman, and named; whatever was running
-runs on, and what makes its container anew still gets the old image. A registry that is down is named, and keeps no
+runs on, and what recreates its container still gets the old image. A registry that is down is named, and keeps no
 update waiting.
 """
 
@@ -44,7 +44,7 @@ def scenario(lab: Lab) -> None:
     for engine in ("docker", "podman"):
         kept = f"{engine} images --quiet --no-trunc localhost/lockkeeper/pulled | xargs {engine} image inspect --format '{{{{.Config.Labels.lab}}}}'"
         assert node.script(kept).split() == ["new"], node.script(kept)
-    assert running(node) == before, "something was recreated, or started anew"
+    assert running(node) == before, "something was recreated, or restarted"
 
     node.script("systemctl restart lab-wrapped.service")
     until("it runs again", lambda: running(node).keys() == before.keys(), 30, 0.3)

@@ -1,5 +1,5 @@
 """Newer images are taken under the slot: by a unit of Podman, by a unit of Docker and by docker-compose. Images
-that do not do are gone back from, never tried again, and halt the group; what ran before runs again. What nobody
+that do not do are rolled back, never tried again, and halt the group; what ran before runs again. What nobody
 but its maker can recreate is left alone, and named.
 """
 
@@ -62,7 +62,7 @@ def scenario(lab: Lab) -> None:
     assert WEB in halt["reason"] and "did not do" in halt["reason"], halt
     until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 240, 0.3)
     assert labels(node) == everything("new", "old"), labels(node)
-    assert on(node, "2.0", PLAIN), "the packages of that cycle were not gone back from"
+    assert on(node, "2.0", PLAIN), "the packages of that cycle were not rolled back"
     until("the image is denied", lambda: "it did not do here" in (verdict(node, "images-newer") or ""), 90, 0.3)
 
     publish(node, "third")

@@ -45,7 +45,7 @@ def scenario(lab: Lab) -> None:
     assert "remove it with `docker rm kept`" in journal, "nobody was told what to do"
     assert node.script("docker inspect --format '{{.State.Status}}' kept").strip() == "exited"
     node.script("docker rm kept >&2; systemctl start kept.service")
-    until("the mended node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
+    until("the fixed node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
 
 
 def start(node: Node, units: dict[str, str]) -> None:

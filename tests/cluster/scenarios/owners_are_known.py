@@ -92,7 +92,7 @@ def start(node: Node) -> None:
     lines = [f"docker import {workloads.IMAGE} web >&2; {made}; systemctl daemon-reload"]
     lines += [f"{RUN} --name {name} {options} {IDLE} >&2" for name, options in CONTAINERS.items()]
     lines.append("docker stop maintained >&2")
-    # Its network is that of a container which is then made anew.
+    # Its network is that of a container which is then recreated.
     lines.append(f"{RUN.replace('none', 'container:vpn')} --name torrent {IDLE} >&2; docker rm --force vpn >&2; {RUN} --name vpn {IDLE} >&2")
     lines.append(f"systemctl start {STARTED}; systemctl enable --now apache >&2; systemctl stop apache")
     lines.append(f"{RUN.replace('none', 'host')} --name instead {IDLE} >&2")

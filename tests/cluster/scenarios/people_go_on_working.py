@@ -1,6 +1,6 @@
 """An update comes while people and jobs are at work. It waits for the nightly backup, which has stopped the shop for
 the moment; what somebody starts while packages are installed runs after the reboot, too; and a container without a
-name, which the machine makes anew at each boot, does not multiply.
+name, which the machine makes again at each boot, does not multiply.
 """
 
 from lab.fleet import Lab

@@ -15,7 +15,7 @@ GO, FAIL = "/run/lab-go", "/run/lab-fail"
 SLOW = f"while [ ! -e {GO} ]; do sleep 0.2; done\n[ ! -e {FAIL} ]"
 BY_HAND = "dpkg -i /root/lab-kernel_1.0_all.deb"
 ASK = "echo lab-driver-1 > /run/reboot-required.pkgs; touch /run/reboot-required"
-# Built anew at each boot, and named with its build.
+# Built again at each boot, and named with its build.
 DRIVER = (
     "[Unit]\nBefore=lockkeeperd.service\n[Service]\nType=oneshot\n"
     "ExecStart=sh -c 'cut -c 1-8 /proc/sys/kernel/random/boot_id > /run/reboot-required.pkgs; touch /run/reboot-required'\n"

@@ -74,7 +74,7 @@ def scenario(lab: Lab) -> None:
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 60, 0.3)
     assert "alice: container sick (podman) is unhealthy" in halt["reason"], halt
     node.script("touch /run/lab-good/yes")
-    until("the mended node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
+    until("the fixed node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
 
 
 def foreseen(node: Node) -> None:

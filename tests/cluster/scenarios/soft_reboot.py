@@ -1,4 +1,4 @@
-"""On Debian 13, where soft-reboots are allowed: an update that only userspace has to start anew for ends in one, the
+"""On Debian 13, where soft-reboots are allowed: an update that only userspace has to start again for ends in one, the
 kernel runs on and the container is back. A flag that outlives it asks for nothing more. A power cut in it counts as the
 reboot. What a kernel asks for, or an admin, is a full reboot. How long the container was down is told for both ways.
 """

@@ -1,5 +1,5 @@
 """Services that run on a library or a script which an update has replaced are restarted with it, without a
-reboot, but for one that is excluded; systemd executes itself anew; the agent is restarted in mid-cycle and goes
+reboot, but for one that is excluded; systemd re-executes itself; the agent is restarted in mid-cycle and goes
 on. If a service does not come up again the update is undone. A container engine asks for a reboot.
 """
 

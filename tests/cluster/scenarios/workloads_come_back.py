@@ -65,7 +65,7 @@ def scenario(lab: Lab) -> None:
     assert [holder["node"] for holder in lab.etcd.slots()["holders"]] == [node.id], lab.etcd.slots()
     assert "container sick (docker)" in node.rebootctl("explain").stdout
     node.script("touch /run/lab-good/yes")
-    until("the mended node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
+    until("the fixed node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
 
 
 def start(node: Node) -> None:

@@ -91,7 +91,7 @@ impl World {
                 self.lowered = self.slots.holders.len() > max as usize;
                 return Ok(other);
             }
-            Action::Mend(n) => self.mend(setup, n),
+            Action::Mend(n) => self.fix(setup, n),
             Action::Store(up) => return Ok(std::mem::replace(&mut self.store_up, up) != up),
             Action::Publish => {
                 let more = (self.channel as usize) < setup.releases.len();
@@ -267,10 +267,10 @@ impl World {
         }
     }
 
-    pub(super) fn mend(&mut self, setup: &Setup, n: usize) {
+    pub(super) fn fix(&mut self, setup: &Setup, n: usize) {
         let phase = self.nodes[n].agent.state.phase.clone();
         let Phase::Failed { job, cause, .. } = &phase else { return };
-        self.machine(n).mend(&setup.releases, job.plan.as_ref());
+        self.machine(n).fix(&setup.releases, job.plan.as_ref());
         self.machine(n).reboot_pending |= *cause == Cause::Reboot;
     }
 

@@ -69,7 +69,7 @@ impl World {
         Ok(())
     }
 
-    /// What an admin does about a fleet that has come to rest: mend what failed, then resume.
+    /// What an admin does about a fleet that has come to rest: fix what failed, then resume.
     pub fn admin_helps(&mut self, setup: &Setup) -> Outcomes<()> {
         let failed = self.failed();
         for n in &failed {

@@ -120,7 +120,7 @@ fn because(needs: &[String], others: &[KeptBack]) -> String {
     }
 }
 
-/// apt-get upgrade does not do without what is recommended anew.
+/// apt-get upgrade does not do without what is newly recommended.
 pub(crate) fn recommends(name: &str) -> Objection {
     let text = format!(
         "what it recommends, or what it needs does, cannot be had; `apt-get install {name}` takes it \

@@ -1,4 +1,4 @@
-//! The way back: from a plan to exactly what was installed before, offline.
+//! The rollback: from a plan to exactly what was installed before, offline.
 //!
 //! apt goes it where it can, since it sees to the order. What it leaves is dpkg's, in rounds that
 //! spare less and less. Nothing of the plan's versions is configured on the way: a script that has
@@ -31,7 +31,7 @@ use crate::{
     core::packages::plan::{Plan, PlanId},
 };
 
-/// Verifies the way back from a plan, waits for other package managers (for `lock_limit` in all),
+/// Verifies the rollback of a plan, waits for other package managers (for `lock_limit` in all),
 /// and makes apt show where it leads, as far as the system's state lets apt say anything.
 ///
 /// An error, or a refusal, means that no package has been changed.

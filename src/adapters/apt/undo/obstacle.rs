@@ -32,11 +32,11 @@ pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<String
         };
         let who = who(layout, ready, &have, &status).await?;
         let who = if who.is_empty() { String::new() } else { format!(" by {}", who.join(", ")) };
-        return Ok(Some(format!("{SINCE}{who}: apt would go back {difference}")));
+        return Ok(Some(format!("{SINCE}{who}: apt would roll back {difference}")));
     }
     let unmet = unmet(&done.stdout);
     if unmet.is_empty() {
-        return Ok(Some(format!("apt does not go back: {}", sources::complaint(done.said()))));
+        return Ok(Some(format!("apt does not roll back: {}", sources::complaint(done.said()))));
     }
     Ok(Some(format!("{SINCE}: {}", unmet.join("; "))))
 }
@@ -60,7 +60,7 @@ async fn who(
     Ok(names)
 }
 
-/// An option that shows apt the system without holds: they are lifted only when the way back is gone.
+/// An option that shows apt the system without holds: they are lifted only when the rollback is gone.
 /// (Its own option to pass them over does nothing from apt 3.2 on.)
 fn without_holds(layout: &Layout, ready: &Ready) -> Result<String, AptError> {
     let copy = ready.earlier.dir().join("status");
@@ -74,7 +74,7 @@ fn unmet(said: &str) -> Vec<String> {
     lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
 }
 
-/// What apt would do and the way back does not have: it may do less, and never more.
+/// What apt would do and the rollback does not have: it may do less, and never more.
 pub(super) fn surprise(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<String> {
     let mine = |install: &&Install| {
         let same = |p: &PackageChange| (&p.name, &p.to) == (&install.name, &install.to);
@@ -89,7 +89,7 @@ pub(super) fn surprise(ready: &Ready, have: &[Installed], next: &Simulation) -> 
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// How what apt would do differs from the way back.
+/// How what apt would do differs from the rollback.
 fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<String> {
     let back = ready.open(have).into_iter().map(installed::exact_name).collect();
     let going = ready.going(have);

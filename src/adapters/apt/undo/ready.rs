@@ -17,7 +17,7 @@ use crate::{
     core::packages::plan::{PackageChange, Plan},
 };
 
-/// A way back that may be gone: everything has been verified, and other package managers wait.
+/// A rollback that may be gone: everything has been verified, and other package managers wait.
 #[derive(Debug)]
 pub struct Ready {
     pub(super) plan: Plan,
@@ -29,7 +29,7 @@ pub struct Ready {
     pub(super) _lock: DailyLock,
 }
 
-/// A package that the plan has brought anew, as dpkg has it.
+/// A package that the plan has newly installed, as dpkg has it.
 pub(super) struct Going<'a> {
     pub(super) package: &'a PackageChange,
     pub(super) have: &'a Installed,

@@ -34,13 +34,13 @@ pub(super) async fn by_apt(layout: &Layout, ready: &Ready) -> Result<(), AptErro
         Err(error) => Some(error.to_string()),
     };
     if let Some(why) = surprise {
-        tracing::warn!("apt-get is not let go back: {why}");
+        tracing::warn!("apt-get is not used for the rollback: {why}");
         return Ok(());
     }
     let status =
         apt_get::for_real(downgrade(layout, ready, &have)).run_apart(&ready.log.file).await?;
     if !status.success() {
-        tracing::warn!(%status, "apt-get did not go all the way back");
+        tracing::warn!(%status, "apt-get did not finish the rollback");
     }
     Ok(())
 }
@@ -134,7 +134,7 @@ async fn unpack(
     let install = install.args(["--abort-after=9999", "--install"]).args(debs);
     let status = hooks::around(layout, install, &ready.log.file).await?;
     if !status.success() {
-        tracing::warn!(%status, ?round, "dpkg did not go all the way back");
+        tracing::warn!(%status, ?round, "dpkg did not finish the rollback");
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ fn paths(contents: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// What the plan has brought anew goes. A package that was cut off while it was unpacked is unpacked
+/// What the plan has newly installed goes. A package that was cut off while it was unpacked is unpacked
 /// again first: only then does dpkg know its files.
 async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let stage = Repository::stage(layout, &ready.plan);

@@ -1,4 +1,4 @@
-//! What a way back leaves there: the kernel that runs, when the update has brought it, with all that is
+//! What a rollback leaves there: the kernel that runs, when the update has brought it, with all that is
 //! new and that it needs. A machine cannot do without it until it has booted another.
 
 use std::collections::BTreeSet;

@@ -324,7 +324,7 @@ impl Publisher {
         self.refresh_with(described, now).await
     }
 
-    /// Signs anew that what is published is the newest; only the online key is needed. Where the key for releases
+    /// Signs again that what is published is the newest; only the online key is needed. Where the key for releases
     /// is there as well, and half of the time of their signature is over, that is renewed, too. Answers with until
     /// when it lasts.
     ///

@@ -17,7 +17,7 @@ use crate::{adapters::channel::keys::KeyFile, observe::logging::chain};
 impl Publisher {
     /// Signs another root, good for as long as the first one was; with new keys for `replace`. `more`:
     /// files with root keys that are not in the folder. What was signed by a key that is replaced is
-    /// signed anew.
+    /// signed again.
     ///
     /// # Errors
     /// When there are fewer root keys than must sign, or something cannot be written.

@@ -1,6 +1,6 @@
 //! How etcd is reached: where it is, whom we trust, and who we are.
 //!
-//! Certificates, key and password are files, read anew for every connection: a renewed file counts
+//! Certificates, key and password are files, read again for every connection: a renewed file counts
 //! without a restart.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::config::settings::Etcd;
 /// Pings on a connection that has calls under way: silent peers are found within 13 s.
 /// etcd closes connections that ping more often than every 5 s.
 const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
-/// A member that does not take the connection within this is passed over.
+/// A member that does not take the connection within this is skipped.
 const CONNECT: Duration = Duration::from_secs(2);
 
 /// Where etcd is, and how to get in.

@@ -76,7 +76,7 @@ impl Life {
         }
     }
 
-    /// Until the lease is gone or cannot be renewed. An etcd that was set up anew has no lease of ours, so
+    /// Until the lease is gone or cannot be renewed. An etcd that was set up again has no lease of ours, so
     /// whether it has the record is asked with each new one.
     async fn live(&self) -> Result<(), Failure> {
         let lease = self.pool.grant(self.ttl).await?;

@@ -288,7 +288,7 @@ impl Member {
         if let Some(client) = self.kept() {
             match self.ask(access, until, op(client)).await {
                 Err(failure) if failure.kind.is_of_connection() => {
-                    tracing::debug!(why = failure.what, "connecting anew");
+                    tracing::debug!(why = failure.what, "connecting again");
                 }
                 outcome => return outcome,
             }

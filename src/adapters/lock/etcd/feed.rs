@@ -79,7 +79,7 @@ impl Feed {
         match timeout(LOOK_AGAIN, watch.next()).await {
             Ok(News::Changes(_)) | Err(_) => {}
             Ok(News::Lost(why)) => {
-                tracing::debug!(why, "watching anew");
+                tracing::debug!(why, "watching again");
                 self.watch = None;
                 self.pool.pass_over();
             }

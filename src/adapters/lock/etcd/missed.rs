@@ -152,7 +152,7 @@ impl EtcdStore {
     }
 
     /// Whoever had this name and this address before, and is not heard, is down with this machine: it was
-    /// installed anew, and load balancers would go on sending requests to its old self.
+    /// reinstalled, and load balancers would go on sending requests to its old self.
     pub(super) async fn take_former_along(
         &self,
         node: &str,

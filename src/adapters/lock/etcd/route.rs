@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::adapters::node;
 
-/// A name that takes longer to look up is passed over: somebody waits to be told that we are leaving.
+/// A name that takes longer to look up is skipped: somebody waits to be told that we are leaving.
 const LOOK_UP: Duration = Duration::from_secs(1);
 
 /// The address from which this machine reaches etcd. One that says nothing to others (etcd is on this

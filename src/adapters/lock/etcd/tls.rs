@@ -1,4 +1,4 @@
-//! What a failed TLS handshake means, in the words of those who can mend it.
+//! What a failed TLS handshake means, in the words of those who can fix it.
 
 use std::error::Error as StdError;
 use std::io;

@@ -25,7 +25,7 @@ pub(super) struct Change {
 #[derive(Debug)]
 pub(super) enum News {
     Changes(Vec<Change>),
-    /// The watch is over (compaction, no leader, connection): read again, and watch anew.
+    /// The watch is over (compaction, no leader, connection): read again, and watch again.
     Lost(String),
 }
 

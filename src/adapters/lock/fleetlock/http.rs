@@ -65,7 +65,7 @@ pub(super) enum Refused {
     },
     /// Somebody else uses our id: the server's words, and with our hub the group.
     Duplicate(Box<Problem>),
-    /// It cannot be told, or asking again is vain.
+    /// It cannot be determined, or asking again is vain.
     Failed(StoreError),
 }
 
@@ -330,7 +330,7 @@ fn printable(text: &str) -> String {
 pub struct Server {
     /// Base URL, `http://` or `https://`; the protocol's paths come after it.
     pub url: String,
-    /// A file with a token that is sent along, read anew for each request.
+    /// A file with a token that is sent along, read again for each request.
     pub token_file: Option<PathBuf>,
     /// PEM file with the authorities that the server's certificate may be of; otherwise the system's.
     pub ca_file: Option<PathBuf>,

@@ -31,7 +31,7 @@ struct Open {
 
 #[derive(Debug)]
 struct Inside {
-    /// Closed after a write that failed: it takes no more until it is opened anew, and whether that
+    /// Closed after a write that failed: it takes no more until it is reopened, and whether that
     /// write is in it is only known then.
     redb: Option<redb::Database>,
     /// Replaced once a change is durable.
@@ -89,7 +89,7 @@ impl Database {
         Ok(())
     }
 
-    /// What is inside, opened anew if need be.
+    /// What is inside, reopened if need be.
     fn inside(&self) -> Result<MutexGuard<'_, Inside>, StoreError> {
         let mut inside = self.0.inside.lock().unwrap_or_else(PoisonError::into_inner);
         if inside.redb.is_none() {

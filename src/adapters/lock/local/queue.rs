@@ -52,7 +52,7 @@ impl Queue {
                 }
                 Ok(())
             }
-            // With other groups it queues anew.
+            // With other groups it queues again.
             Some(_) | None => {
                 self.entries.retain(|e| e.ticket.node != claim.node);
                 let (ticket, groups) = (Ticket::of(claim), groups.to_vec());

@@ -74,7 +74,7 @@ fn is_gone_back(root: &Dataset, pool: &Pool, id: &PlanId) -> bool {
     pool.next().is_some_and(|next| next.guid != root.guid && next.plan().as_ref() == Some(id))
 }
 
-/// [`super::left_behind`], for ZFS, which is asked only where a plan was gone back from.
+/// [`super::left_behind`], for ZFS, which is asked only where a plan was rolled back.
 pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     let zfs = |(id, root)| match root {
         Root::Zfs(root) => Some((id, root)),
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(gone, [false, false, false, true, true]);
         let other = PlanId::parse(&"cd".repeat(32)).unwrap();
         assert!(!is_gone_back(&root, &going(), &other));
-        // The copy, once it is the root, was not gone back from.
+        // The copy, once it is the root, was not rolled back.
         let copy = find(&settled(), "lab/ROOT/debian").unwrap();
         assert!(!is_gone_back(&copy, &settled(), &id));
     }

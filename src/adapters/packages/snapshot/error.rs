@@ -71,7 +71,7 @@ pub enum Unfit {
     #[error("/boot lies on the root; it has to be a file system of its own")]
     BootInside,
     /// A kernel or an initial ramdisk that does not fit what was gone back to.
-    #[error("/boot has changed since the snapshot, and would not go back with the root")]
+    #[error("/boot has changed since the snapshot, and would not roll back with the root")]
     BootChanged,
     /// Another file system.
     #[error("the root file system is {0}, not zfs")]
@@ -94,7 +94,7 @@ pub enum Unfit {
     /// It would be mounted over the root that is gone back to.
     #[error("{0} has to have mountpoint=/ and canmount=noauto")]
     MountedByItself(String),
-    /// It would not go back, and keep the root that is left from being removed.
+    /// It would not roll back, and keep the root that is left from being removed.
     #[error("{0} lies below the root's file system; rename it to lie beside that")]
     Below(String),
     /// Something else has the name that the copy of the snapshot would have.
@@ -118,11 +118,11 @@ pub enum Unfit {
     /// The boot loader would start a kernel that the snapshot does not have.
     #[error(
         "the kernel was not loaded by GRUB from /boot in the root's subvolume (/{0}/boot), \
-         so that it would not go back together with the root"
+         so that it would not roll back together with the root"
     )]
     KernelOutside(String),
     /// A part of what packages consist of would stay.
-    #[error("{0} does not lie on the root, so that it would not go back with it")]
+    #[error("{0} does not lie on the root, so that it would not roll back with it")]
     Outside(PathBuf),
     /// A part of what must survive would go back.
     #[error(
@@ -139,7 +139,7 @@ pub enum Unfit {
     /// btrfs makes no snapshot around an active swap file.
     #[error("the swap file {0} lies in the root's subvolume; move it to a subvolume of its own")]
     SwapInside(PathBuf),
-    /// A snapshot leaves these out, so that they would be empty after the way back.
+    /// A snapshot leaves these out, so that they would be empty after the rollback.
     #[error(
         "these subvolumes inside the root's are not empty, and a snapshot leaves them out: {}; \
          move them beside it, and mount them", list(.0)
@@ -148,8 +148,8 @@ pub enum Unfit {
     /// Another root than the one it was prepared for.
     #[error("the root is not the one that the plan was staged on; stage it again")]
     Changed,
-    /// The way back has been gone already.
-    #[error("the machine has to reboot first: it still runs on a root that was gone back from")]
+    /// The rollback has been gone already.
+    #[error("the machine has to reboot first: it still runs on a root that was rolled back")]
     LeftBehind,
 }
 

@@ -1,4 +1,4 @@
-//! Would going back to a snapshot of this root do what it should? What cannot be told is a no.
+//! Would going back to a snapshot of this root do what it should? What cannot be determined is a no.
 
 use std::{
     collections::BTreeSet,
@@ -112,7 +112,7 @@ fn cmdline(layout: &Layout) -> Result<String, SnapshotError> {
 
 fn is_left(plan: Option<String>) -> Result<(), Unfit> {
     let Some(plan) = plan else { return Ok(()) };
-    tracing::debug!(plan, "this root was gone back from");
+    tracing::debug!(plan, "this root was rolled back");
     Err(Unfit::LeftBehind)
 }
 

@@ -15,7 +15,7 @@ use crate::{
     core::packages::plan::PlanId,
 };
 
-/// The plans that have a snapshot and whose way back was begun.
+/// The plans that have a snapshot and whose rollback was begun.
 pub(super) fn gone_back(layout: &Layout) -> Result<Vec<(PlanId, Root)>, SnapshotError> {
     let unreadable = |error: PackageError| SnapshotError::Plan(error.to_string());
     let mut found = Vec::new();

@@ -13,7 +13,7 @@ const SUBVOLUME: u64 = 256;
 /// The inode of a folder that stands for a subvolume in a snapshot; nothing can be written there.
 const STAND_IN: u64 = 2;
 
-/// Whose contents would be missing after the way back: the subvolumes inside the one at `root` that
+/// Whose contents would be missing after the rollback: the subvolumes inside the one at `root` that
 /// are not empty, by their paths from there.
 pub(super) fn full(
     root: &Path,

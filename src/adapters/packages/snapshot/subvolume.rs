@@ -17,7 +17,7 @@ use crate::{
     core::packages::plan::PlanId,
 };
 
-/// Where snapshots lie in the top level of the file system, and roots that were gone back from.
+/// Where snapshots lie in the top level of the file system, and roots that were rolled back.
 pub(super) const FOLDER: &str = ".lockkeeper";
 /// The mount table of this process (`proc_pid_mountinfo(5)`).
 const MOUNTS: &str = "/proc/self/mountinfo";
@@ -67,7 +67,7 @@ pub(super) fn places() -> Result<BTreeSet<PathBuf>, SnapshotError> {
 }
 
 impl Subvolume {
-    /// The plan, short, that was gone back from, if this is the root that it was on.
+    /// The plan, short, that was rolled back, if this is the root that it was on.
     pub(super) fn left_by(&self) -> Option<String> {
         let rest = Path::new(&self.name).strip_prefix(FOLDER).ok()?;
         let plan = rest.iter().next().unwrap_or_default().to_string_lossy().into_owned();

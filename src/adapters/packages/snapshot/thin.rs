@@ -59,7 +59,7 @@ fn is_gone_back(root: &Volume, volumes: &[Shown], id: &PlanId) -> bool {
     }
 }
 
-/// [`super::left_behind`], for LVM, which is asked only where a plan was gone back from.
+/// [`super::left_behind`], for LVM, which is asked only where a plan was rolled back.
 pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     let thin = |(id, root)| match root {
         Root::LvmThin(root) => Some((id, root)),

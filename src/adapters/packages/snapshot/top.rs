@@ -63,7 +63,7 @@ impl Top {
         self.folder().join(id.as_str()).join("before")
     }
 
-    /// The copy of it that takes over the root's name; afterwards the root that was gone back from.
+    /// The copy of it that takes over the root's name; afterwards the root that was rolled back.
     pub(super) fn aside(&self, id: &PlanId) -> PathBuf {
         self.folder().join(id.as_str()).join("aside")
     }

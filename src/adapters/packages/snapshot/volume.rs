@@ -67,7 +67,7 @@ pub(super) fn find(volumes: &[Shown], major: u32, minor: u32) -> Result<Volume, 
     let is_pool = |shown: &&Shown| shown.group == root.group && shown.name == root.pool;
     let pool = volumes.iter().find(is_pool).ok_or(Unfit::NotThin)?;
     for (what, percent) in [("data", &pool.data), ("metadata", &pool.metadata)] {
-        // One that cannot be told is none.
+        // One that cannot be determined is none.
         if !percent.parse().is_ok_and(|percent: f64| percent < FULL) {
             return Err(Unfit::Full { pool: pool.name.clone(), what, percent: percent.clone() });
         }

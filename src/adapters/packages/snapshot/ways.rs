@@ -94,7 +94,7 @@ pub async fn go_back(layout: &Layout, id: &PlanId) -> Result<Option<Outcome>, Pa
         Ok(Ok(())) => Some(Outcome::Complete),
         Ok(Err(error)) => Some(Outcome::Failed { reason: chain(&error) }),
         Err(error) => {
-            tracing::warn!("no way back by snapshot, so by packages: {}", chain(&error));
+            tracing::warn!("no rollback by snapshot, so by packages: {}", chain(&error));
             None
         }
     })
@@ -117,7 +117,7 @@ pub async fn free(layout: &Layout, id: &PlanId) {
     }
 }
 
-/// The plan whose way back waits for the next boot: this machine still runs on the root that was gone
+/// The plan whose rollback waits for the next boot: this machine still runs on the root that was gone
 /// back from.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ const DOOR: &str = "/dev/zfs";
 /// What is asked of each dataset.
 const FIELDS: &str =
     "name,type,guid,origin,mountpoint,canmount,org.lockkeeper:plan,org.lockkeeper:left";
-/// On the copy of a snapshot: the plan that is gone back from with it.
+/// On the copy of a snapshot: the plan that is rolled back with it.
 const PLAN: &str = "org.lockkeeper:plan";
 /// On the copy of a snapshot: number and name of the root that is left for it.
 const LEFT: &str = "org.lockkeeper:left";
@@ -46,7 +46,7 @@ impl Shown {
         self.kind == "filesystem"
     }
 
-    /// The plan that was gone back from with it, if it is a copy of a snapshot of ours.
+    /// The plan that was rolled back with it, if it is a copy of a snapshot of ours.
     pub(super) fn plan(&self) -> Option<PlanId> {
         self.is_file_system().then(|| PlanId::parse(&self.plan).ok()).flatten()
     }
@@ -155,7 +155,7 @@ pub(super) async fn promote(name: &str) -> Result<(), SnapshotError> {
     run("zfs", &["promote", name]).await.map(drop)
 }
 
-/// Gives a file system another name, without mounting anything anew.
+/// Gives a file system another name, without mounting anything again.
 pub(super) async fn rename(name: &str, to: &str) -> Result<(), SnapshotError> {
     run("zfs", &["rename", "-u", name, to]).await.map(drop)
 }

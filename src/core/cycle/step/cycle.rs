@@ -148,7 +148,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Nothing was changed: the stage is not to be trusted, or apt is busy. Stage anew.
+    /// Nothing was changed: the stage is not to be trusted, or apt is busy. Stage again.
     pub(super) fn stage_anew(&mut self, job: Job, reason: String) {
         self.refused(&job, &reason);
         self.forget_stage();
@@ -164,7 +164,7 @@ impl Machine<'_> {
     }
 
     /// What else a cycle is for must not wait for a plan that would be refused. What refuses it often does so until
-    /// somebody mends it: the longer that lasts, the more rarely it is staged again.
+    /// somebody fixes it: the longer that lasts, the more rarely it is staged again.
     fn drop_refused(&mut self, job: &Job, outcome: &Outcome) {
         let Outcome::Probed { blockers, .. } = outcome else { return };
         let Some(why) = blockers.iter().find_map(Blocker::refuses_plan) else { return };
@@ -230,7 +230,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Gives an apply up, or a way back, that power cuts have interrupted as often as it may be
+    /// Gives an apply up, or a rollback, that power cuts have interrupted as often as it may be
     /// ordered. In the same boot one may still run: then the order only leads to its answer, and is
     /// not counted.
     pub(in crate::core) fn give_up(&mut self) {
@@ -245,7 +245,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The way back from a failed plan, unless there is none or it was tried. A system that is not
+    /// The rollback of a failed plan, unless there is none or it was tried. A system that is not
     /// confirmed is left in any case.
     pub(super) fn can_undo(&self, job: &Job, cause: Cause) -> bool {
         (self.policy.roll_back || job.image)
@@ -263,7 +263,7 @@ impl Machine<'_> {
                 }
             }
             Outcome::UndoImpossible(why) => {
-                self.not_undone(&format!("there is no way back: {why}"));
+                self.not_undone(&format!("no rollback is possible: {why}"));
             }
             Outcome::UndoFailed(why) => self.not_undone(&why),
             Outcome::Awaited(awaited) => self.wait_for(awaited),

@@ -245,7 +245,7 @@ impl<'a> Machine<'a> {
     }
 
     /// Pauses after the node was taken out of service in vain, each time twice as long: what says no then
-    /// (a drain that does not succeed, a check that cannot be run) often does so until somebody mends it,
+    /// (a drain that does not succeed, a check that cannot be run) often does so until somebody fixes it,
     /// and meanwhile the node would be in service half of the time only.
     fn hold_off_after_vain(&mut self, why: Verdict) {
         let times = self.state.in_vain.saturating_add(1).min(MOST_IN_VAIN);

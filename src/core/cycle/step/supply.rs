@@ -106,7 +106,7 @@ impl Machine<'_> {
         self.state.supply.offered = plan.as_ref().map(|plan| plan.id.clone());
         match &reboot {
             Evidence::No => self.state.rebooted_for.clear(),
-            // What has been answered since asks anew when it comes again.
+            // What has been answered since asks again when it comes again.
             Evidence::Yes { reasons } if answered(reasons, &self.state.rebooted_for) => {
                 self.state.rebooted_for.clone_from(reasons);
             }

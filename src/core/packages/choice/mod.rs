@@ -1,7 +1,7 @@
 //! Which versions of which packages may be installed here?
 //!
 //! apt resolves; these rules say what of its answer is not wanted, and why. What they refuse is
-//! hidden from apt, and it resolves anew.
+//! hidden from apt, and it resolves again.
 
 use self::upgrade::Upgrade;
 pub use self::{

@@ -190,7 +190,7 @@ impl Distribution {
     }
 
     /// Its archives by patterns: first those of the release, then those of security updates. One that is made
-    /// from another takes most from there, if it says from which release, and else has built all anew.
+    /// from another takes most from there, if it says from which release, and else has rebuilt everything.
     fn archives(&self) -> (Vec<String>, Vec<String>) {
         let of = |id: &str, codename: &str| {
             let fill = |patterns: &[&str]| -> Vec<String> {
@@ -309,10 +309,12 @@ impl Origins {
                 each.collect::<Result<Vec<_>, _>>()?.concat()
             }
             Self::Distribution | Self::Security if distribution.codename.is_empty() => {
-                return Err("which release this is cannot be told, since /etc/os-release has no \
+                return Err(
+                    "which release this is cannot be determined, since /etc/os-release has no \
                             VERSION_CODENAME: name its archives in packages.origins \
                             (docs/packages.md)"
-                    .to_owned());
+                        .to_owned(),
+                );
             }
             Self::Distribution if !release.is_empty() => [release, security].concat(),
             Self::Security if !security.is_empty() => security,

@@ -75,7 +75,7 @@ const BY_REBOOT: [(&str, &[&str]); 7] = [
 
 /// What ends by itself, or is somebody's.
 const LEFT: [(&str, &[&str]); 4] = [
-    ("a user's, who must log in anew", &["session-*.scope", "user@*", "user-*"]),
+    ("a user's, who must log in again", &["session-*.scope", "user@*", "user-*"]),
     (
         "somebody may be logged in there",
         &["*getty@*", "*getty.service", "incus-agent.service", "lxd-agent.service"],

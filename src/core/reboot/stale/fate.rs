@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Fate {
     /// It is restarted at the end of an update.
     Restart,
-    /// systemd executes itself anew, which disturbs nothing.
+    /// systemd re-executes itself, which disturbs nothing.
     Reexecute,
     /// Only a reboot brings it to the new files.
     Reboot,

@@ -133,7 +133,7 @@ pub struct Report {
     pub elsewhere: usize,
     /// Processes that must not be looked at.
     pub hidden: usize,
-    /// What was restarted, or executed anew, for the last update.
+    /// What was restarted, or re-executed, for the last update.
     #[serde(default)]
     pub restarted: Vec<String>,
     /// How the reboot that is asked for is to be made, where there is a choice.
@@ -185,7 +185,7 @@ impl Report {
 }
 
 /// Decides about everything a scan has found. `facts`: those services of it that systemd knows.
-/// `restarted`: what was restarted, or executed anew, already.
+/// `restarted`: what was restarted, or re-executed, already.
 #[must_use]
 pub fn judge(
     scan: &Scan,
@@ -237,7 +237,7 @@ fn unlimited(
 ) -> Result<Fate, (Fate, &'static str)> {
     let again = restarted.iter().any(|unit| unit == name);
     if name == MANAGER {
-        let why = "systemd has executed itself anew, and uses them still";
+        let why = "systemd has re-executed itself, and uses them still";
         return if again { Err((Fate::Reboot, why)) } else { Ok(Fate::Reexecute) };
     }
     if any_matches(&rules.never, name) {

@@ -1,8 +1,8 @@
-//! Containers made anew from what was pulled: at the end of `Restore`, under the slot, and back again when
+//! Containers recreated from what was pulled: at the end of `Restore`, under the slot, and back again when
 //! they are not healthy.
 //!
 //! What is to be changed is written down before anything is, and each change before it is begun. What was
-//! cut off is gone back from, and taken in the next cycle.
+//! cut off is rolled back, and taken in the next cycle.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ const PULLING: Duration = Duration::from_secs(60);
 const WITH_IT: &str = "the update it was taken with has failed";
 
 /// After all is restored: takes what was pulled, once in each cycle, in the order that containers need each
-/// other. Answers with what was made anew. What is not healthy then is on the old image again, and
+/// other. Answers with what was recreated. What is not healthy then is on the old image again, and
 /// [`verify`] says so.
 pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
@@ -64,14 +64,14 @@ pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadErr
         return Ok(Vec::new());
     }
     let Ok(_turn) = timeout(PULLING, context.moving.lock()).await else {
-        info!("images are being pulled: no container is made anew in this cycle");
+        info!("images are being pulled: no container is recreated in this cycle");
         return Ok(Vec::new());
     };
     moving::settle(context).await?;
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     let mut changes = plan(context, &record, &work.journal, &rules).await?;
-    // What could not be gone back from yet, from a cycle before this one, is still to be.
+    // What could not be rolled back yet, from a cycle before this one, is still to be.
     let left = work.journal.left();
     changes.retain(|change| !left.iter().any(|own| own.is_about(change)));
     let changes = left.into_iter().chain(in_order(&record, changes)).collect();
@@ -122,7 +122,7 @@ async fn plan(
             for (name, maker) in prospects(&around, named, new).await? {
                 match maker {
                     Ok(maker) => containers.push(Remade { name, maker }),
-                    Err(why) => info!("container {name} ({engine}) is not made anew: {why}"),
+                    Err(why) => info!("container {name} ({engine}) is not recreated: {why}"),
                 }
             }
             let ran = |own: &Remade| named.containers.iter().find(|(name, _)| *name == own.name);
@@ -146,7 +146,7 @@ async fn plan(
     Ok(changes)
 }
 
-/// Looks at what was made anew: what is not well is put back on its old image. `failed`: the cycle has
+/// Looks at what was recreated: what is not well is put back on its old image. `failed`: the cycle has
 /// failed, so that all of it is. Answers with sentences for images that did not do, as
 /// [`Journal::failing`] has them.
 pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, WorkloadError> {
@@ -156,7 +156,7 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
         return Ok(Vec::new());
     }
-    // While images are pulled nothing was taken, and nothing that is to be gone back from waits for them.
+    // While images are pulled nothing was taken, and nothing that is to be rolled back waits for them.
     let Ok(_turn) = timeout(PULLING, context.moving.lock()).await else {
         warn!("images are being pulled: what was taken is not looked at now");
         return Ok(journal.failing(failed));

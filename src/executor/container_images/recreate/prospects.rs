@@ -1,4 +1,4 @@
-//! Which containers of a name could be made anew, by whom, and why the others are not.
+//! Which containers of a name could be recreated, by whom, and why the others are not.
 
 use tokio::sync::OnceCell;
 
@@ -21,9 +21,9 @@ use crate::{
     },
 };
 
-/// For each container that does not run the image `newest`: who makes it anew, or why nobody does. The name
+/// For each container that does not run the image `newest`: who recreates it, or why nobody does. The name
 /// must not move while something would take what it stands for at its next start without being looked at:
-/// then none is made anew.
+/// then none is recreated.
 pub(super) async fn prospects(
     around: &Around<'_>,
     named: &Named,
@@ -60,7 +60,7 @@ pub(super) async fn prospects(
     Ok(found)
 }
 
-/// The units that are to make containers anew, and those of another engine's containers.
+/// The units that are to recreate containers, and those of another engine's containers.
 fn known<'a>(
     found: &'a [(String, Result<Maker, String>)],
     record: &'a Record,

@@ -26,7 +26,7 @@ use crate::{
     observe::logging::chain,
 };
 
-/// The repository that keeps the old image of each name: without a name, a plain prune would take the way back.
+/// The repository that keeps the old image of each name: without a name, a plain prune would take the rollback.
 const KEPT: &str = "localhost/lockkeeper/before";
 /// No change is begun later than this after the first.
 const TOGETHER: Duration = Duration::from_secs(1200);
@@ -67,7 +67,7 @@ impl<'a> Work<'a> {
         write(self.context, &self.journal)
     }
 
-    /// Takes everything that is planned; answers with the containers that were made anew.
+    /// Takes everything that is planned; answers with the containers that were recreated.
     pub(super) async fn take_all(&mut self) -> Result<Vec<String>, WorkloadError> {
         let deadline = Instant::now() + TOGETHER;
         let mut taken = Vec::new();
@@ -137,7 +137,7 @@ impl<'a> Work<'a> {
         self.write()
     }
 
-    /// Has the record know the containers that were made anew.
+    /// Has the record know the containers that were recreated.
     fn note(&self, change: &Change, ids: &[String]) -> Result<(), WorkloadError> {
         let names = change.containers.iter().map(|own| own.name.as_str());
         let known: Vec<(&str, &str)> = names.zip(ids.iter().map(String::as_str)).collect();
@@ -170,7 +170,7 @@ impl<'a> Work<'a> {
             Err(error) => {
                 warn!("{} ({}): {error}", change.reference, change.engine);
                 if !self.all_run(&change, &change.old).await {
-                    // It stays what is to be gone back from, and is tried again with each look.
+                    // It stays what is to be rolled back, and is tried again with each look.
                     return Ok(());
                 }
             }
@@ -179,7 +179,7 @@ impl<'a> Work<'a> {
         self.write()
     }
 
-    /// Goes back once more from a change that could not be gone back from, unless it is in other hands now.
+    /// Goes back once more from a change that could not be rolled back, unless it is in other hands now.
     async fn go_back_again(&mut self, at: usize, why: Option<String>) -> Result<(), WorkloadError> {
         let change = &self.journal.changes[at];
         let (reference, engine) = (change.reference.clone(), change.engine);
@@ -229,7 +229,7 @@ impl<'a> Work<'a> {
         true
     }
 
-    /// Ends what was cut off: a change that was begun is gone back from.
+    /// Ends what was cut off: a change that was begun is rolled back.
     pub(super) async fn finish(&mut self) -> Result<(), WorkloadError> {
         for at in 0..self.journal.changes.len() {
             match self.journal.changes[at].step.clone() {
@@ -267,7 +267,7 @@ impl<'a> Work<'a> {
         for (Remade { name, .. }, id) in containers.iter().zip(ids) {
             let what = match client.inspect(name).await.ok()? {
                 None => "is gone",
-                Some(now) if now.id != *id => "was started anew by itself",
+                Some(now) if now.id != *id => "was restarted by itself",
                 Some(now) if now.restarts > 0 => "was restarted by its engine",
                 Some(now) if !now.running => "does not run",
                 Some(now) if now.health == Health::Unhealthy => "is unhealthy",
@@ -294,7 +294,7 @@ impl<'a> Work<'a> {
     }
 
     /// Has the containers run what the name stands for, `image`. Answers with their ids, or why not. On the
-    /// way back, one that does not come is no reason to leave the others where they are.
+    /// rollback, one that does not come is no reason to leave the others where they are.
     async fn remake(&self, change: &Change, image: &str) -> Result<Vec<String>, String> {
         let client = self.client(change.engine)?;
         let mut first = Ok(());
@@ -315,7 +315,7 @@ impl<'a> Work<'a> {
         Remade { name, maker }: &Remade,
         image: &str,
     ) -> Result<(), String> {
-        // Another container of the same unit or service may have had it made anew.
+        // Another container of the same unit or service may have had it recreated.
         if !runs(client, name, image).await {
             self.make(client, maker).await?;
         }

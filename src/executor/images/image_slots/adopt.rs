@@ -31,13 +31,13 @@ impl Slots {
             lines.push(format!("  {path} is written: {what}"));
         }
         lines.push(
-            "  the initrd of the running kernel is made anew (update-initramfs -u)".to_owned(),
+            "  the initrd of the running kernel is recreated (update-initramfs -u)".to_owned(),
         );
         if self.has_grub() {
             lines.push(format!(
                 "  {DEFAULTS} is written: GRUB_DEFAULT=saved; the default entry stays what it is"
             ));
-            lines.push("  GRUB's menu is made anew (update-grub)".to_owned());
+            lines.push("  GRUB's menu is recreated (update-grub)".to_owned());
         }
         lines.push("  /.slots is for root only, and made if it is not there".to_owned());
         if starter == Starter::Kexec {
@@ -166,7 +166,7 @@ impl Slots {
         // Newer kernels have brought initrds of their own since.
         self.remake("all").await?;
         self.place.clear().map_err(SlotError::io("remove /.slots"))?;
-        Ok("slots are gone; the initrd and the loader's menu are made anew without them".to_owned())
+        Ok("slots are gone; the initrd and the loader's menu are recreated without them".to_owned())
     }
 
     /// What the default entry is to stay.

@@ -20,7 +20,7 @@ use crate::{
 /// Format of [`Answer`].
 pub const SCHEMA: u32 = 1;
 
-/// So long nobody fetches it for nothing. What was wrong may have been the machine's fault, and be mended.
+/// So long nobody fetches it for nothing. What was wrong may have been the machine's fault, and be fixed.
 const PAUSE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The image that came whole last, and does not do here.

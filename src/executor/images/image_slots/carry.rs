@@ -77,7 +77,7 @@ fn rewrite(path: &str, upper: &Path, image: &Tree) -> Result<(), SlotError> {
     fs::write(&copy, text).map_err(failed())
 }
 
-/// The text of a copy, which is to be written anew: what a link leads to is the running system's.
+/// The text of a copy, which is to be rewritten: what a link leads to is the running system's.
 fn read(copy: &Path) -> io::Result<String> {
     if fs::symlink_metadata(copy)?.is_file() {
         fs::read_to_string(copy)
