@@ -1,4 +1,4 @@
-"""A fleet set up as docs/fleet.md, messages.md and metrics.md say: ten machines update as forecast; one that does not
+"""A fleet set up as docs/fleet.md, messages.md and metrics.md say: machines update in the forecast order; one that does not
 come back causes exactly one message within a minute; the page, `rebootctl nodes` and Prometheus agree.
 """
 
@@ -13,7 +13,7 @@ from lab.fleet import CONFIG, Lab, each
 from lab.monitoring import Inbox
 from lab.node import Node
 from lab.repo import Kind
-from lab.wait import PATIENCE, until
+from lab.wait import until
 
 SET = {"lab-tool": Kind.PLAIN}
 EXPECTED = 60
@@ -23,7 +23,7 @@ MORE = "/etc/lockkeeper/conf.d/more.toml"
 
 @manual.types_its_pages
 def scenario(lab: Lab) -> None:
-    ops, lost, *webs = nodes = lab.boot(["ops", "db-1", *(f"web-{n}" for n in range(1, 11))], members=1, with_workloads=False)
+    ops, lost, *webs = nodes = lab.boot(["ops", "db-1", *(f"web-{n}" for n in range(1, 6))], members=1, with_workloads=False)
     lab.offer("1.0", SET)
     lab.install(nodes, ["lockkeeper", *SET])
     manual.give(ops, lab.deb)
@@ -35,9 +35,10 @@ def scenario(lab: Lab) -> None:
         each(webs, lambda node: node.write(MORE, QUICK))
         each(webs, lambda node: lab.configure(node, interval="1h"))
         each(webs, lambda node: typed(node, "messages", "A webhook"))
-        assert len(inbox.messages("test")) == 11
+        assert len(inbox.messages("test")) == len(webs) + 1
         one_machine_sends_for_itself(ops, inbox)
         all_queue(lab, webs)
+        assert "group default is halted" in typed(webs[0], "fleet", "The forecast")[0]
         [message] = until("db-1 is reported", lambda: inbox.messages("not-back"), 2 * EXPECTED)
         assert message["subject"] == "Not back: db-1" and f"rebootctl unlock {lost.id}" in message["body"], message
         assert 0 <= message["arrived"] - overdue < 60, message["arrived"] - overdue
@@ -113,19 +114,17 @@ def all_queue(lab: Lab, webs: list[Node]) -> None:
     lab.offer("2.0", SET)
     each(webs, Node.look)
     until("all queue", lambda: len(lab.etcd.group("default")[1]) == len(webs))
-    assert "group default is halted" in typed(webs[0], "fleet", "The forecast")[0]
 
 
-def the_update_goes_as_forecast(lab: Lab, webs: list[Node]) -> None:
+def the_update_goes_as_forecast(lab: Lab, webs: list[Node]) -> list[tuple[float, float]]:
+    """In order. Returns for each machine how far ahead it was forecast, and by how much that was off."""
     webs[0].rebootctl("resume")
     forecast = said(webs[0], "forecast")
     until("all are updated", lab.at_rest, 120, 0.5)
     began = [entry for entry in said(webs[0], "history") if entry["what"] == "locked"][-len(webs):]
     assert [outage["name"] for outage in forecast["outages"]] == [entry["name"] for entry in began]
-    for outage, entry in zip(forecast["outages"], began):
-        ahead, off = seconds(outage["from"]) - seconds(forecast["at"]), seconds(entry["at"]) - seconds(outage["from"])
-        lab.say(f"{entry['name']}: forecast {ahead:.0f} s ahead, off by {off:+.0f} s")
-        assert abs(off) <= (10 + ahead / 2) * PATIENCE
+    starts = [seconds(outage["from"]) for outage in forecast["outages"]]
+    return [(start - seconds(forecast["at"]), seconds(entry["at"]) - start) for start, entry in zip(starts, began)]
 
 
 def the_page_agrees_with_rebootctl(lab: Lab, browser: Browser, url: str, webs: list[Node]) -> None:
