@@ -33,6 +33,9 @@ def member(node: Node, members: list[Node], certificates: Certificates | None = 
         "INITIAL_CLUSTER": peers,
         "INITIAL_CLUSTER_STATE": "new",
         "INITIAL_CLUSTER_TOKEN": "lab",
+        # Idle members cost less so.
+        "HEARTBEAT_INTERVAL": "250",
+        "ELECTION_TIMEOUT": "1250",
     }
     if certificates:
         show(node, certificates)

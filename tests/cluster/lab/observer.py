@@ -19,7 +19,7 @@ from .wait import PATIENCE, until
 
 IN_SERVICE, DRAINING, DOWN = "in-service", "draining", "down"
 # Each look costs a slow machine some of the time it needs for its work.
-PAUSE = 0.06 * PATIENCE
+PAUSE = 0.25 * PATIENCE
 MARKS = {IN_SERVICE: "·", DRAINING: "d", DOWN: "█"}
 
 
@@ -149,7 +149,7 @@ class Observer:
                     self._judge(node.name)
 
     def _watch_workloads(self, node: Machine) -> None:
-        while not self._end.wait(PAUSE * 5):
+        while not self._end.wait(PAUSE * 4):
             for name, port in self._ports.items():
                 try:
                     up = self._net.answers(node.address, port)

@@ -16,7 +16,7 @@ PACKAGES = "dpkg-query -W -f '${db:Status-Abbrev} ${Package} ${Version}\\n'; apt
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    nodes = lab.fleet(GOOD)
+    nodes = lab.fleet(GOOD, containers=False)
     each(nodes, lambda node: lab.configure(node, verify_timeout="15s"))
     before = {node.name: node.script(PACKAGES) for node in nodes}
     with lab.observe(nodes) as observer:
