@@ -34,7 +34,7 @@ check:
 	cargo fmt --check
 	cargo clippy --all-targets --locked -- -D warnings
 
-## test: everything, from the lints to the cluster of real nodes
+## test: what every change must pass, from the lints to the cluster of real nodes
 test:
 	@mkdir -p build
 	@scripts/test 2>&1 | tee build/test.log
@@ -42,8 +42,9 @@ test:
 
 ## test-long: what is run before a release, besides `make test`; takes hours
 test-long: deps
-	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults --test lock_model
-	$(MAKE) soak test-next fuzz test-vm
+	$(SUDO) env "PATH=$$PATH" cargo test --locked --test core_model --test lock_faults --test lock_model
+	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_faults
+	$(MAKE) cluster soak test-next fuzz test-vm
 
 ## deb: the packages, of the agent and of the hub; prints where they are
 deb: deps $(DEB) $(HUB_DEB)
@@ -112,9 +113,9 @@ bench-image: deps
 	@scripts/install-deps benches/packages.txt
 	$(SUDO) env "PATH=$$PATH" benches/images
 
-## cluster: the scenarios on real nodes only
+## cluster: all scenarios on real nodes, or those in SCENARIOS
 cluster: deps $(DEB)
-	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 4
+	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 4 $(SCENARIOS)
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper; not a part of `make test`
 soak: deps $(DEB)

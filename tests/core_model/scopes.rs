@@ -92,13 +92,15 @@ pub fn search(scope: &Scope, rules: Rules) -> Found {
     explore(&setup, World::new(&setup, states, scope.max, scope.budget), scope.luck, scope.sample)
 }
 
-/// `MODEL_DEEPER=1` adds one mishap to each scope: minutes instead of seconds.
-fn deeper() -> u8 {
-    u8::from(std::env::var_os("MODEL_DEEPER").is_some())
+/// Each further mishap multiplies the states. `MODEL_DEEPER` adds one; `MODEL_QUICK` takes one off where
+/// there are several.
+fn budget(usual: u8) -> u8 {
+    let is_set = |name| std::env::var_os(name).is_some();
+    usual + u8::from(is_set("MODEL_DEEPER")) - u8::from(is_set("MODEL_QUICK") && usual > 1)
 }
 
 fn holds(what: &str, scope: Scope) {
-    let scope = &Scope { budget: scope.budget + deeper(), ..scope };
+    let scope = &Scope { budget: budget(scope.budget), ..scope };
     let found = search(scope, Rules::real());
     println!("{what}: {} states, {} steps", found.states, found.steps);
     if let Some((broken, way)) = found.violation {
