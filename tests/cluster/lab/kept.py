@@ -37,6 +37,15 @@ def keep(
             lab.say(f"not everything of {node.name} could be kept: {why!r}")
 
 
+def failure(directory: Path) -> str:
+    """Where and why the scenario failed that was kept in `directory`, in a few lines."""
+    try:
+        lines = (directory / "failure.txt").read_text(encoding="utf-8").splitlines()
+    except FileNotFoundError:
+        return "its lab could not be set up or taken down; see above"
+    return "\n".join([line[:300] for line in lines if not line.startswith("    ")][2:12])
+
+
 def _keep_node(node: Node, directory: Path) -> None:
     directory.mkdir()
     for verb in ("status", "explain"):

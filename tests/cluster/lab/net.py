@@ -14,6 +14,7 @@ import os
 import socket
 import socketserver
 import ssl
+import sys
 import threading
 
 from . import host
@@ -24,6 +25,13 @@ BRIDGE = "lab0"
 CONNECT_TIMEOUT = 0.5
 _CLONE_NEWNET = 0x40000000
 _libc = ctypes.CDLL(None, use_errno=True)
+
+
+class _Server(http.server.ThreadingHTTPServer):
+    def handle_error(self, request: socket.socket, client_address: tuple[str, int]) -> None:
+        """A node that hangs up is no error: nodes reboot."""
+        if not isinstance(sys.exc_info()[1], ConnectionError):
+            super().handle_error(request, client_address)
 
 
 class Net:
@@ -63,7 +71,7 @@ class Net:
 
     def serve(self, handler: type[http.server.BaseHTTPRequestHandler], port: int, name: str) -> http.server.ThreadingHTTPServer:
         """A web server of the lab's own, at the bridge's address, in a thread of that name."""
-        server = http.server.ThreadingHTTPServer((self.address, port), handler, bind_and_activate=False)
+        server = _Server((self.address, port), handler, bind_and_activate=False)
         server.socket.close()
         server.socket = self.socket()
         socketserver.TCPServer.server_bind(server)  # HTTPServer's own would ask DNS for our name

@@ -32,8 +32,8 @@ def until(
 
     `LOCKKEEPER_LAB_PATIENCE` makes that, and the pauses between two looks, so many times longer. No pause is
     shorter than five times the look before it (twice for pauses under 0.1 s; a look counts for a second at most):
-    looking must not take the time that the work needs. `NoAnswer` is not
-    yet true. `seen` describes the last state for the error message.
+    looking must not take the time that the work needs. `NoAnswer` is not yet true. `seen` describes the last
+    state for the error message.
     """
     timeout *= PATIENCE * SIDE_BY_SIDE
     deadline = time.monotonic() + timeout
