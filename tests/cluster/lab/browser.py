@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import os
 import signal
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from .net import Net
-from .wait import PATIENCE, until
+from .wait import PATIENCE, NoAnswer, until
 
 
 class Browser:
@@ -21,7 +22,7 @@ class Browser:
     def __init__(self, net: Net, profile: Path) -> None:
         self.events: list[dict] = []
         self._pipe, theirs = socket.socketpair()
-        self._pipe.settimeout(60 * PATIENCE)
+        self._pipe.settimeout(180 * PATIENCE)
         self._received, self._number, self._session = b"", 0, {}
         options = ["--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-background-networking", "--no-proxy-server", "--hide-scrollbars"]
         options += ["--no-sandbox"] if os.geteuid() == 0 else []
@@ -51,7 +52,9 @@ class Browser:
         self._pipe.sendall(json.dumps({"id": self._number, "method": method, "params": params, **self._session}).encode() + b"\0")
         while (message := self._next()).get("id") != self._number:
             self.events.append(message)
-        assert "error" not in message, f"{method}: {message['error']}"
+        if "error" in message:
+            # As between two pages.
+            raise NoAnswer(f"{method}: {message['error']}")
         return message["result"]
 
     def value(self, expression: str) -> Any:
@@ -70,7 +73,8 @@ class Browser:
 
     def click(self, selector: str) -> None:
         """Follows a link, or submits a form."""
-        self.value(f"window.left = true; document.querySelector({json.dumps(selector)}).click()")
+        with contextlib.suppress(NoAnswer):
+            self.value(f"window.left = true; document.querySelector({json.dumps(selector)}).click()")
         self._loaded()
 
     def screen(self, width: int, scheme: str = "light", media: str = "screen") -> None:

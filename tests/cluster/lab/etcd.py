@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
+import time
 
 from .certificates import Certificates
 from .machine import Machine
 from .net import HOST, Net
 from .node import Node
-from .wait import until
+from .wait import PATIENCE
 
 PORT = 2379
 PREFIX = "/lockkeeper/v1"
@@ -87,25 +89,24 @@ class Etcd:
         names = {"ca_file": "ca", "cert_file": "cert", "key_file": "key"}
         return "".join(f'{key} = "{SHOWN}/{name}.pem"\n' for key, name in names.items())
 
-    def keys(self, below: str = "/", timeout: float = 2.0) -> dict[str, str]:
-        """All keys below a path of lockkeeper's, at one revision, read with quorum. `OSError` without quorum."""
+    def keys(self, below: str = "/") -> dict[str, str]:
+        """All keys below a path of lockkeeper's, at one revision. Waits while etcd elects a leader, or is slow."""
+        deadline = time.monotonic() + 40 * PATIENCE
+        while time.monotonic() < deadline:
+            with contextlib.suppress(OSError):
+                return self.keys_now(below)
+            time.sleep(0.1)
+        return self.keys_now(below)
+
+    def keys_now(self, below: str = "/", timeout: float = 2.0) -> dict[str, str]:
+        """The same, asking each member once. `OSError` without quorum."""
         start = f"{PREFIX}{below}"
         answer = self._call("/v3/kv/range", {"key": _b64(start), "range_end": _b64(_end_of(start))}, timeout)
         return {_text(kv["key"]).removeprefix(PREFIX): _text(kv.get("value", "")) for kv in answer.get("kvs", [])}
 
     def slots(self, group: str = "default") -> dict:
-        """The group's semaphore; an untouched one has no holder. Waits while a leader is elected."""
-        found: list[tuple[dict, list[str]]] = []
-
-        def look() -> bool:
-            try:
-                found.append(self.group(group))
-            except OSError:
-                return False
-            return True
-
-        until("etcd answers", look, 20)
-        return found[0][0]
+        """The group's semaphore; an untouched one has no holder."""
+        return self.group(group)[0]
 
     def group(self, group: str) -> tuple[dict, list[str]]:
         """The semaphore of a group, and the node ids in its queue, at one revision. `OSError` without quorum."""

@@ -7,10 +7,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
@@ -236,7 +237,19 @@ class Lab:
 def on(node: Node, version: str, packages: Iterable[str]) -> bool:
     """Has the node installed all of these in this version? (No, while it is off.)"""
     packages = list(packages)
-    return node.boot_id is not None and node.versions(packages) == dict.fromkeys(packages, version)
+    try:
+        return node.boot_id is not None and node.versions(packages) == dict.fromkeys(packages, version)
+    except host.CommandFailed:
+        return False
+
+
+@contextlib.contextmanager
+def cycle_paused(node: Node) -> Iterator[None]:
+    """A cycle that begins meanwhile takes its slot, and then waits in a hook until the block ends."""
+    node.write("/etc/lockkeeper/hooks.d/pre-apply/pause", "#!/bin/sh\nwhile [ -e /etc/lab-pause ]; do sleep 0.3; done\n", 0o755)
+    node.write("/etc/lab-pause", "")
+    yield
+    node.path("/etc/lab-pause").unlink()
 
 
 def each(nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:

@@ -26,7 +26,7 @@ def keep(
         text = "\n\n".join([observer.chart(), observer.timeline(), "\n".join(observer.violations)])
         (directory / f"observer-{number}.txt").write_text(text, encoding="utf-8")
     try:
-        keys = json.dumps(lab.etcd.keys(), indent=1)
+        keys = json.dumps(lab.etcd.keys_now(), indent=1)
     except (AttributeError, OSError) as why:
         keys = f"not readable: {why}"
     (directory / "etcd-keys.json").write_text(keys, encoding="utf-8")

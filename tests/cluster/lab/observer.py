@@ -138,7 +138,7 @@ class Observer:
     def _watch_keys(self) -> None:
         while not self._end.wait(PAUSE):
             try:
-                keys = self._etcd.keys("/service/", timeout=1.0)
+                keys = self._etcd.keys_now("/service/", timeout=1.0)
             except OSError:
                 self.blind += 1  # what was seen last still counts
                 continue

@@ -38,9 +38,8 @@ class Prompter:
 
     def _prompt(self, node: Machine) -> None:
         def check() -> None:
-            # A check that was running already may have missed what is new.
             with contextlib.suppress(host.CommandFailed, subprocess.TimeoutExpired):
-                for _ in range(1 if node.state().get("supply", {}).get("task") == {"is": "idle"} else 2):
+                for _ in range(node.checks_needed()):
                     node.enter("rebootctl", "check", check=False)
 
         self._last[node] = time.monotonic()

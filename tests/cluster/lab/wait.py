@@ -31,9 +31,9 @@ def until(
     """Returns the first true answer of `condition`; after `timeout` seconds raises `Timeout`.
 
     `LOCKKEEPER_LAB_PATIENCE` makes that, and the pauses between two looks, so many times longer. No pause is
-    shorter than five times the look before it (twice for pauses under 0.1 s; a look counts for a second at most):
-    looking must not take the time that the work needs. `NoAnswer` is not yet true. `seen` describes the last
-    state for the error message.
+    shorter than twice the look before it: looking must not take the time that the work needs. Pauses from 0.1 s on
+    grow to five times the look, up to a second. `NoAnswer` is not yet true. `seen` describes the last state for the
+    error message.
     """
     timeout *= PATIENCE * SIDE_BY_SIDE
     deadline = time.monotonic() + timeout
@@ -49,7 +49,8 @@ def until(
         if now >= deadline:
             last = f"; last seen: {seen()}" if seen else silence
             raise Timeout(f"not within {timeout:g} s: {what}{last}")
-        time.sleep(max(pause * PATIENCE, (2 if pause < 0.1 else 5) * min(now - began, 1)))
+        look = now - began
+        time.sleep(max(pause * PATIENCE, 2 * min(look, PATIENCE), min(5 * look, 1) if pause >= 0.1 else 0))
 
 
 def always(what: str, condition: Callable[[], object], end: Callable[[], object], timeout: float = 120.0) -> None:

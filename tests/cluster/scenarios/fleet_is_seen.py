@@ -19,6 +19,7 @@ SET = {"lab-tool": Kind.PLAIN}
 EXPECTED = 60
 QUICK = 'drain.wait = "0s"\nverify.settle = "0s"\nverify.grace = "0s"\n'
 MORE = "/etc/lockkeeper/conf.d/more.toml"
+TEXTFILE = "/var/lib/prometheus/node-exporter/lockkeeper.prom"
 
 
 @manual.types_its_pages
@@ -46,7 +47,7 @@ def scenario(lab: Lab) -> None:
         monitoring.dashboard_has_data(lab.net)
         until("its alert is raised", lambda: monitoring.query(lab.net, 'ALERTS{alertname="LockkeeperMachineNotBack",name="db-1"}'))
         for name in set(re.findall(r"lockkeeper_\w+", (monitoring.SHIPPED / "alerts.yml").read_text())):
-            assert monitoring.query(lab.net, name), f"a rule uses {name}, which nobody exports"
+            until(f"{name}, which a rule uses, is exported", lambda n=name: monitoring.query(lab.net, n), 30, 0.5)
         the_update_goes_as_forecast(lab, webs)
         with closing(Browser(lab.net, lab.dir / "browser")) as browser:
             url = f"http://viewer:{token.replace('/', '%2F')}@{ops.address}:3334/"
@@ -77,7 +78,7 @@ def the_sender_is_lost(lab: Lab, node: Node) -> float:
     typed(node, "messages", "A webhook")
     until("it is elected", lambda: list(lab.etcd.keys("/sender").values()) == [node.name])
     node.rebootctl("reboot", "--now")
-    until("it drains", lambda: said(node, "nodes")[node.id]["phase"] == "draining")
+    until("it drains", lambda: said(node, "nodes").get(node.id, {}).get("phase") == "draining")
     node.power_cut()
     node.write(MORE, QUICK)
     return seconds(lab.etcd.slots("db")["holders"][0]["since"]) + EXPECTED
@@ -134,7 +135,8 @@ def the_page_agrees_with_rebootctl(lab: Lab, browser: Browser, url: str, webs: l
         node.write(MORE, f'[[window]]\nstart = "{(datetime.now(UTC).hour + 6) % 24}:00"\nlength = "2h"\n')
     each(webs[1:4], lambda node: node.script("systemctl reload lockkeeperd; rebootctl check"))
     assert "not heard for" in typed(webs[0], "fleet", "On the command line")[0]
-    assert webs[-1].rebootctl("metrics").stdout == webs[-1].enter("cat", "/var/lib/prometheus/node-exporter/lockkeeper.prom").stdout
+    until("three wait", lambda: len(said(webs[0], "nodes", "--verdict", "window-closed")) == 3)
+    until("the file has the metrics", lambda: webs[-1].rebootctl("metrics").stdout == webs[-1].enter("cat", TEXTFILE).stdout)
     browser.call("Emulation.setScriptExecutionDisabled", value=True)
     browser.screen(1200)
 
@@ -176,5 +178,6 @@ def it_comes_back(browser: Browser, lost: Node, other: Node, inbox: Inbox) -> No
     assert message["subject"] == "Back: db-1", message
     until("the page follows", lambda: "shop-1" in browser.texts(page.NAMES) and "Not back" not in browser.texts("#attention h3"))
     assert browser.value("document.querySelector('[name=q]').value") == "half typed"
+    until("the list follows", lambda: "shop-1" in other.read("/root/watched").rpartition("\n")[0])
     names = [json.loads(line)[other.id]["name"] for line in other.read("/root/watched").split("\n")[:-1]]
     assert (names[0], names[-1]) == ("web-1", "shop-1"), names

@@ -2,7 +2,7 @@
 ticket and no slot is left behind in the old group, also across the cycle's reboot.
 """
 
-from lab.fleet import Lab
+from lab.fleet import Lab, cycle_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
@@ -12,7 +12,6 @@ SOMEBODY = "0" * 32
 
 
 def scenario(lab: Lab) -> None:
-    lab.prompt_checks()
     node = lab.single(PACKAGES)
     lab.configure(node)
     until("the agent uses etcd", lambda: node.status()["strategy"] == "etcd-lock", 10)
@@ -25,23 +24,25 @@ def scenario(lab: Lab) -> None:
     assert node.status()["groups"] == ["second"]
     assert tickets(lab, "default") == [] and holders(lab, "default") == [SOMEBODY]
 
-    lab.offer("3.0", PACKAGES)
-    until("the node holds the slot", lambda: holders(lab, "second") == [node.id], 30, 0.05)
-    lab.configure(node, group="third", verb="reload")
-    until("status says what waits", lambda: said(node), 10, 0.05)
-    refused = node.enter("rebootctl", "send-need-reboot", check=False).stderr
-    assert "another lock is configured" in refused, refused
+    with cycle_paused(node):
+        lab.offer("3.0", PACKAGES)
+        until("the node holds the slot", lambda: holders(lab, "second") == [node.id], 30, 0.05)
+        lab.configure(node, group="third", verb="reload")
+        until("status says what waits", lambda: said(node), 10, 0.05)
+        refused = node.enter("rebootctl", "send-need-reboot", check=False).stderr
+        assert "another lock is configured" in refused, refused
     until("the new group is in force", lambda: node.status()["groups"] == ["third"], 90, 0.3)
     assert holders(lab, "second") == [] and tickets(lab, "second") == []
     assert holders(lab, "default") == [SOMEBODY]
     lab.wait_updated([node], "3.0", PACKAGES, group="third")
 
-    lab.offer("4.0", PACKAGES)
-    until("the node holds the slot again", lambda: holders(lab, "third") == [node.id], 30, 0.05)
-    before = reloads(node)
-    lab.configure(node, group="third", verb="reload", etcd_timeout="3s")
-    until("the new way is in force", lambda: reloads(node) == before + 1, 10, 0.05)
-    assert not said(node), "a holder took the other way at once"
+    with cycle_paused(node):
+        lab.offer("4.0", PACKAGES)
+        until("the node holds the slot again", lambda: holders(lab, "third") == [node.id], 30, 0.05)
+        before = reloads(node)
+        lab.configure(node, group="third", verb="reload", etcd_timeout="3s")
+        until("the new way is in force", lambda: reloads(node) == before + 1, 10, 0.05)
+        assert not said(node), "a holder took the other way at once"
     lab.wait_updated([node], "4.0", PACKAGES, group="third")
 
     for verb in ("reload", "restart"):

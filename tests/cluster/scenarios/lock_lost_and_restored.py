@@ -3,7 +3,7 @@ in which the machine had its slot, and later moves to another port while the mac
 free soon, and the next update comes. A colleague's name for a machine does to unlock it, and a wrong one is refused.
 """
 
-from lab.fleet import Lab
+from lab.fleet import Lab, cycle_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
@@ -26,10 +26,11 @@ def scenario(lab: Lab) -> None:
     node.script(f"ETCDCTL_API=3 etcdctl put {KEY} < /root/copy")
     until("it gives back what it does not need", lambda: not holders(lab), 90, 0.3)
 
-    lab.offer("3.0", PACKAGES)
-    until("it holds the slot again", lambda: held(lab, node), 60, 0.05)
-    listen(node, "http://0.0.0.0:2379")
-    lab.configure(node, verb="reload")
+    with cycle_paused(node):
+        lab.offer("3.0", PACKAGES)
+        until("it holds the slot again", lambda: held(lab, node), 60, 0.05)
+        listen(node, "http://0.0.0.0:2379")
+        lab.configure(node, verb="reload")
     lab.wait_updated([node], "3.0", PACKAGES, 240)
     until("the new way is in force", lambda: not node.status()["config_problem"], 30)
 
@@ -54,8 +55,5 @@ def holders(lab: Lab) -> list[dict]:
 
 def held(lab: Lab, node: Node) -> str:
     """The lock as etcd has it, while the machine holds a slot."""
-    try:
-        text = lab.etcd.keys("/groups/default/").get("/groups/default/slots", "")
-    except OSError:
-        return ""
+    text = lab.etcd.keys("/groups/default/").get("/groups/default/slots", "")
     return text if node.id in text else ""
