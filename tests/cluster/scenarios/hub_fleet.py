@@ -4,6 +4,7 @@ them keeps all from an update until any of them resumes, and an update that fail
 
 import shutil
 
+from lab import etcd, workloads
 from lab.cli import hub_of
 from lab.fleet import Lab, each, on
 from lab.node import Node
@@ -44,6 +45,8 @@ def scenario(lab: Lab) -> None:
     *webs, hub = nodes
     nodes[1].write("/etc/machine-id", nodes[0].read("/etc/machine-id"))
     for node in nodes:
+        etcd.no_member(node)
+        workloads.without_engines(node)
         node.start()
     each(nodes, Node.wait_up)
     lab.offer("1.0", SET)

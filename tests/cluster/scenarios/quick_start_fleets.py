@@ -6,7 +6,7 @@ Only the times are not the document's: a drop-in makes them short, and takes pac
 
 import shutil
 
-from lab import manual
+from lab import manual, workloads
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -20,7 +20,7 @@ QUICK = """
 window = []
 [check]
 first = "1s"
-interval = "10s"
+interval = "1h"
 spread = "0s"
 [drain]
 wait = "1s"
@@ -47,6 +47,7 @@ def fresh(lab: Lab, names: list[str]) -> list[Node]:
     hosts = "".join(f"{node.address} web-{number}.example.com\n" for number, node in enumerate(nodes, 1))
     for node in nodes:
         node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n{hosts}")
+        workloads.without_engines(node)
         node.start()
     each(nodes, Node.wait_up)
     for node in nodes:
@@ -87,6 +88,7 @@ def one_at_a_time(lab: Lab, nodes: list[Node], version: str) -> None:
     before = [node.boot_id for node in nodes]
     order: list[str] = []
     lab.offer(version, PACKAGES)
+    each(nodes, Node.look)
 
     def done() -> bool:
         out = [node.name for node in nodes if node.phase() in OUT_OF_SERVICE]
