@@ -130,7 +130,9 @@ impl Server {
         let _ = stream.set_nodelay(true);
         let (site, secrets) = (self.site.clone(), Arc::clone(&self.secrets.borrow()));
         let (patience, watcher) = (self.limits.patience, graceful.watcher());
-        tokio::spawn(async move {
+        // Boxed: a task is an aligned allocation, which glibc reuses badly. Large ones leave a hole beside each
+        // record that the hub keeps.
+        tokio::spawn(Box::pin(async move {
             let _place = place;
             let Some(tls) = secrets.tls.clone() else {
                 return converse(stream, site, secrets, patience, watcher).await;
@@ -140,7 +142,7 @@ impl Server {
                 Ok(Err(error)) => debug!("no TLS: {error}"),
                 Err(_) => debug!("no TLS within {patience:?}"),
             }
-        });
+        }));
     }
 }
 
