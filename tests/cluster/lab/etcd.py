@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import json
-import time
 
 from .certificates import Certificates
 from .machine import Machine
 from .net import HOST, Net
 from .node import Node
-from .wait import PATIENCE
+from .wait import NoAnswer, Timeout, until
 
 PORT = 2379
 PREFIX = "/lockkeeper/v1"
@@ -91,12 +89,18 @@ class Etcd:
 
     def keys(self, below: str = "/") -> dict[str, str]:
         """All keys below a path of lockkeeper's, at one revision. Waits while etcd elects a leader, or is slow."""
-        deadline = time.monotonic() + 40 * PATIENCE
-        while time.monotonic() < deadline:
-            with contextlib.suppress(OSError):
-                return self.keys_now(below)
-            time.sleep(0.1)
-        return self.keys_now(below)
+
+        def answer() -> tuple[dict[str, str]]:
+            try:
+                # In a tuple: "no keys" is an answer, too.
+                return (self.keys_now(below),)
+            except OSError as error:
+                raise NoAnswer(str(error)) from error
+
+        try:
+            return until("etcd answers", answer, 20)[0]
+        except Timeout as error:
+            raise OSError(str(error)) from error
 
     def keys_now(self, below: str = "/", timeout: float = 2.0) -> dict[str, str]:
         """The same, asking each member once. `OSError` without quorum."""
