@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
-from . import etcd, host, prompt, workloads
+from . import etcd, host, installed, prompt, workloads
 from .base import SUITE, base
 from .certificates import Certificates
 from .etcd import Etcd
@@ -104,11 +104,14 @@ class Lab:
 
     # ---- nodes ----
 
-    def node(self, name: str, suite: str = SUITE) -> Node:
-        """A new node, not booted yet, that knows only this lab's archive."""
+    def node(self, name: str, suite: str = SUITE, fresh: bool = False) -> Node:
+        """A new node, not booted yet, that knows only this lab's archive. It has lockkeeper, unless it is `fresh`."""
         if suite not in self._bases:
             self._bases[suite] = base(self.say, suite)
-        node = Node(self._run, self.net, self._bases[suite], name, len(self.nodes) + 1)
+        layers = [self._bases[suite]]
+        if self.deb and not fresh:
+            layers.append(installed.layer(self._run, layers[0], self.deb))
+        node = Node(self._run, self.net, layers, name, len(self.nodes) + 1)
         self.nodes.append(node)
         self.repo.trust(node)
         return node
@@ -121,13 +124,14 @@ class Lab:
         certificates: Certificates | None = None,
         engines: bool = False,
         suite: str = SUITE,
+        fresh: bool = False,
     ) -> list[Node]:
         """New nodes, the first `members` of them with etcd, booted and at work.
 
         Without workloads they still run the plain service, which shows that they are up; and no container
         engines, unless those are asked for. With certificates, etcd wants to see a certificate.
         """
-        nodes = [self.node(name, suite) for name in names]
+        nodes = [self.node(name, suite, fresh) for name in names]
         for index, node in enumerate(nodes):
             if index < members:
                 etcd.member(node, nodes[:members], certificates)
@@ -168,12 +172,17 @@ class Lab:
         node.run("systemctl", verb, "lockkeeperd.service")
 
     def fleet(
-        self, packages: dict[str, Kind] | None = None, version: str = "1.0", made: Iterable[str] = (), containers: bool = True
+        self,
+        packages: dict[str, Kind] | None = None,
+        version: str = "1.0",
+        made: Iterable[str] = (),
+        containers: bool = True,
+        fresh: bool = False,
     ) -> list[Node]:
         """Three nodes with etcd and workloads on an old package set, under lockkeeper's care. `made`: packages
         of the scenario's own, in the archive already."""
         packages = self.SET if packages is None else packages
-        nodes = self.boot(["web-1", "web-2", "web-3"], with_workloads=containers)
+        nodes = self.boot(["web-1", "web-2", "web-3"], with_workloads=containers, fresh=fresh)
         self.offer(version, packages)
         self.install(nodes, ["lockkeeper", *packages, *made])
         each(nodes, self.configure)

@@ -1,6 +1,6 @@
 """One machine of the fleet: a systemd-nspawn container that boots, reboots and loses power for real.
 
-Its root is an overlay over the base; its boot id is new at every boot; its address is set by its own
+Its root is an overlay over its layers, the base lowest; its boot id is new at every boot; its address is set by its own
 systemd-networkd. The host kernel, its clock and its page cache are shared with the host: a power cut
 loses no unsynced write (only a virtual machine can show that).
 """
@@ -35,7 +35,7 @@ ENVIRONMENT = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", 
 class Node(Machine):
     """A machine, from its empty overlay to its end."""
 
-    def __init__(self, run: host.Run, network: net.Net, base: Path, name: str, index: int) -> None:
+    def __init__(self, run: host.Run, network: net.Net, layers: list[Path], name: str, index: int) -> None:
         self.name = name
         self.address = f"{net.PREFIX}.{10 + index}"
         self.id = ""  # lockkeeper's node id, once it is installed
@@ -48,7 +48,7 @@ class Node(Machine):
         self.console = self._dir / "console.log"
         self._nspawn: subprocess.Popen | None = None
         self._supervisor: threading.Thread | None = None
-        self._mount(base)
+        self._mount(layers)
         self._personalise()
 
     # ---- life ----
@@ -168,12 +168,12 @@ class Node(Machine):
 
     # ---- inner works ----
 
-    def _mount(self, base: Path) -> None:
+    def _mount(self, layers: list[Path]) -> None:
         for part in ("upper", "work", "root"):
             (self._dir / part).mkdir(parents=True)
-        layers = f"lowerdir={base},upperdir={self._dir}/upper,workdir={self._dir}/work"
+        folders = f"lowerdir={':'.join(map(str, reversed(layers)))},upperdir={self._dir}/upper,workdir={self._dir}/work"
         # Nothing waits for the disk: a power cut here takes processes away, and no page of the cache.
-        host.command("mount", "-t", "overlay", "overlay", "-o", f"{layers},volatile", self.root)
+        host.command("mount", "-t", "overlay", "overlay", "-o", f"{folders},volatile", self.root)
 
     def _personalise(self) -> None:
         self.write("/etc/hostname", f"{self.name}\n")

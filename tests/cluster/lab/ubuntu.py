@@ -167,7 +167,7 @@ class Ubuntu:
 
     def node(self, name: str, boot: int) -> Node:
         """A machine with so many megabytes in /boot, not started yet. The lab's own archive is a vendor's there."""
-        node = self._lab.node(name, self.release.suite)
+        node = self._lab.node(name, self.release.suite, fresh=True)
         etcd.no_member(node)
         workloads.prepare(node, self._lab.dir / "web.tar")
         workloads.without_engines(node)

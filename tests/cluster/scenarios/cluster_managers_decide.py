@@ -52,7 +52,7 @@ def scenario(lab: Lab) -> None:
 
 def cluster(lab: Lab) -> list[Node]:
     """Two nodes with Pacemaker, a database on one of them, and etcd on a third."""
-    lab.boot(["lock"], members=1, with_workloads=False)
+    lab.boot(["lock"], members=1, with_workloads=False, fresh=True)
     nodes = [lab.node(name, "pacemaker") for name in ("db-1", "db-2")]
     each(nodes, prepare)
     pacemaker.prepare(nodes)

@@ -14,7 +14,7 @@ ASK_FOR_REBOOT = "touch /run/reboot-required; echo linux-image > /run/reboot-req
 
 
 def scenario(lab: Lab) -> None:
-    [node] = lab.boot(["web-1"], members=0)
+    [node] = lab.boot(["web-1"], members=0, fresh=True)
     lab.offer("1.0", lab.SET)
     lab.install([node], ["lockkeeper", *lab.SET])
     assert node.status()["strategy"] == "off"

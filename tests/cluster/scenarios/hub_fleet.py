@@ -41,7 +41,7 @@ origins = "all"
 
 
 def scenario(lab: Lab) -> None:
-    nodes = [lab.node(name) for name in ("web-1", "web-2", "web-3", "hub")]
+    nodes = [lab.node(name, fresh=name == "hub") for name in ("web-1", "web-2", "web-3", "hub")]
     *webs, hub = nodes
     nodes[1].write("/etc/machine-id", nodes[0].read("/etc/machine-id"))
     for node in nodes:

@@ -7,7 +7,7 @@ from lab.wait import until
 
 
 def scenario(lab: Lab) -> None:
-    one, two = lab.boot(["web-1", "web-2"], members=1, with_workloads=False)
+    one, two = lab.boot(["web-1", "web-2"], members=1, with_workloads=False, fresh=True)
     for number, node in enumerate((one, two)):
         node.id = f"{number:032x}"
 

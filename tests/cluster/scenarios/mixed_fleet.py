@@ -7,7 +7,7 @@ from lab.fleet import Lab, each, on
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    lab.boot(["lock"], members=1, with_workloads=False)
+    lab.boot(["lock"], members=1, with_workloads=False, fresh=True)
     nodes = lab.boot(["debian-12"], members=0, with_workloads=False)
     nodes += lab.boot(["debian-13"], members=0, with_workloads=False, suite="trixie")
     lab.offer("1.0", lab.SET)

@@ -116,7 +116,7 @@ class Case:
 
 
 def scenario(lab: Lab) -> None:
-    [node] = lab.boot(["web-1"], members=1, with_workloads=False)
+    [node] = lab.boot(["web-1"], members=1, with_workloads=False, fresh=True)
     for name in (*PACKAGES, KERNEL):
         lab.repo.custom(name, "1.0", conffile="first\n" if name == "lab-b" else "")
     lab.repo.publish()

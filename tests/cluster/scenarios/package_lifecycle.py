@@ -16,8 +16,8 @@ SCRIPTS = Path(__file__).resolve().parents[2] / "packaging"
 def scenario(lab: Lab) -> None:
     assert lab.deb
     debs = [lab.deb, hub_of(lab.deb)]
-    nodes = lab.boot(["debian-12"], members=0, with_workloads=False)
-    nodes += lab.boot(["debian-13"], members=0, with_workloads=False, suite="trixie")
+    nodes = lab.boot(["debian-12"], members=0, with_workloads=False, fresh=True)
+    nodes += lab.boot(["debian-13"], members=0, with_workloads=False, fresh=True, suite="trixie")
 
     def live(node: Node) -> None:
         for file in [*debs, *SCRIPTS.iterdir()]:

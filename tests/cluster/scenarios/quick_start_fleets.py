@@ -43,7 +43,7 @@ def scenario(lab: Lab) -> None:
 
 def fresh(lab: Lab, names: list[str]) -> list[Node]:
     """Machines with the package, that know each other by the document's names."""
-    nodes = [lab.node(name, SUITE) for name in names]
+    nodes = [lab.node(name, SUITE, fresh=True) for name in names]
     hosts = "".join(f"{node.address} web-{number}.example.com\n" for number, node in enumerate(nodes, 1))
     for node in nodes:
         node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n{hosts}")

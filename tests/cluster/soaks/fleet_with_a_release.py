@@ -16,8 +16,8 @@ BUILT = Path(__file__).resolve().parents[3] / "build" / "released"
 
 def scenario(lab: Lab) -> None:
     [released] = BUILT.glob("cf58113/lockkeeper_*.deb")
-    lab.boot(["lock"], members=1, with_workloads=False)
-    nodes = lab.boot(["old-1", "old-2", "new-1", "new-2"], members=0, with_workloads=False)
+    lab.boot(["lock"], members=1, with_workloads=False, fresh=True)
+    nodes = lab.boot(["old-1", "old-2", "new-1", "new-2"], members=0, with_workloads=False, fresh=True)
     old, new = nodes[:2], nodes[2:]
     lab.offer("1.0", lab.SET)
     each(old, lambda node: install(node, released))
