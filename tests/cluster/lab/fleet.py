@@ -157,9 +157,13 @@ class Lab:
             for node in nodes:
                 node.id = until(f"lockkeeper runs on {node.name}", lambda n=node: n.status()["node"], 30)
 
-    def prompt_checks(self) -> None:
-        """Agents configured from now on check when something is offered or their checks are counted, not every 10 s."""
-        self._prompter = prompt.Prompter()
+    def prompt_checks(self, nodes: Iterable[Node] = ()) -> None:
+        """Agents configured from now on check when something is offered or their checks are counted, not every 10 s.
+
+        `nodes`: more of them, which the scenario configures itself.
+        """
+        self._prompter = prompt.Prompter(self._checks, nodes)
+        self._closers.append(self._prompter.close)
 
     def configure(self, node: Node, strategy: str = "etcd-lock", verb: str = "restart", **changes: str) -> None:
         """Writes the node's configuration (quick times) and has the agent load it (or `reload` it)."""
@@ -199,6 +203,10 @@ class Lab:
         """Publishes these packages in this version."""
         for name, kind in packages.items():
             self.repo.package(name, version, kind)
+        self.publish()
+
+    def publish(self) -> None:
+        """Publishes what the archive has, and tells the agents that check on demand."""
         self.repo.publish()
         if self._prompter:
             self._prompter.all()
@@ -240,6 +248,9 @@ class Lab:
         """How often the node has looked at the archive's index."""
         if self._prompter:
             self._prompter.now_and_then(node)
+        return self._checks(node)
+
+    def _checks(self, node: Node) -> int:
         return self.repo.index_requests.count(node.address)
 
 

@@ -73,13 +73,11 @@ class Machine:
 
     def look(self) -> None:
         """Has it look for updates now. A machine that is in the middle of a cycle has done so by itself."""
-        for _ in range(self.checks_needed()):
+        # `rebootctl check` joins a running check, which may have missed what the archive has now.
+        idle = self.state().get("supply", {}).get("task") == {"is": "idle"}
+        for _ in range(1 if idle else 2):
             done = self.rebootctl("check", check=False)
             assert done.returncode == 0 or "a cycle is under way" in done.stderr, f"{self.name}: {done.stderr}"
-
-    def checks_needed(self) -> int:
-        """To see what the archive has now. `rebootctl check` joins a running check, which may have missed it."""
-        return 1 if self.state().get("supply", {}).get("task") == {"is": "idle"} else 2
 
     def status(self) -> dict:
         """`rebootctl status --json`; `NoAnswer` when that is no document."""

@@ -18,6 +18,7 @@ SCREEN = "/var/tmp/screen"
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES)
     node.write("/etc/systemd/system/nightly-backup.service", BACKUP)
     node.script("useradd --create-home --shell /bin/sh anna; systemctl daemon-reload")

@@ -23,6 +23,7 @@ REQUIRE = '[verify]\nboot_complete = "require"\n'
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False)
     lab.install([node])
     node.write("/etc/lockkeeper/health.d/10-ok", CHECK, 0o755)

@@ -21,6 +21,7 @@ ORDER = ["ydata", "xcache", "web"]
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True)
     lab.offer("1.0", KERNEL)
     lab.install([node], ["lockkeeper", *KERNEL])

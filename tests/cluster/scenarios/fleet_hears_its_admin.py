@@ -59,7 +59,7 @@ def scenario(lab: Lab) -> None:
     each(webs, lambda node: node.write("/etc/lockkeeper/conf.d/drain.toml", '[drain]\nwait = "3s"\n'))
     # Nobody looks for updates by himself here, so nobody tells etcd of himself for that.
     each(webs, lambda node: lab.configure(node, group="db", interval="1h"))
-    lab.configure(front, strategy="off", group="db")
+    lab.configure(front, strategy="off", group="db", interval="1h")
 
     all_groups_of_a_machine(lab, first)
     from_a_machine_without_a_fleet(lab, front)

@@ -73,6 +73,7 @@ DOWN = {"build", "web-old", "job", "wiki", "torrent"}
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True, suite="trixie")
     workloads.configure_podman(node)
     lab.offer("1.0", KERNEL | {APP: Kind.SERVICE})

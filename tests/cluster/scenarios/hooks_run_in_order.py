@@ -28,6 +28,7 @@ SETTINGS = '[hooks]\ntimeouts = ["pre-lock/10-never=1s"]\n'
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES)
     node.path(TOLD).mkdir()
     node.write("/usr/local/lib/record", RECORD, 0o755)

@@ -25,7 +25,7 @@ url = "http://{hub}:3333"
 interval = "1s"
 [check]
 first = "1s"
-interval = "10s"
+interval = "1m"
 spread = "0s"
 [drain]
 wait = "1s"
@@ -56,6 +56,7 @@ def scenario(lab: Lab) -> None:
     for node in webs:
         node.write("/etc/lockkeeper/lockkeeper.toml", SETTINGS.format(hub=hub.address))
     each(webs, lambda node: node.run("systemctl", "restart", "lockkeeperd.service"))
+    lab.prompt_checks(webs)
 
     lab.offer("1.1", SET)
     order = one_at_a_time(webs, "1.1")

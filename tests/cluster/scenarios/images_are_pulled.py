@@ -21,6 +21,7 @@ OWNED = ["by-hand (of no unit and no project)", "wrapped (of lab-wrapped.service
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True)
     lab.offer("1.0", PLAIN)
     lab.install([node], ["lockkeeper", *PLAIN])

@@ -27,6 +27,7 @@ BY_HAND = {"by-hand": "docker"}
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True)
     lab.offer("1.0", PLAIN)
     lab.install([node], ["lockkeeper", *PLAIN])
@@ -55,6 +56,7 @@ def scenario(lab: Lab) -> None:
 
     registry.make_bad(node)
     publish(node, "bad", BAD)
+    node.look()
     until("the bad one is pulled", lambda: (verdict(node, "images-newer") or "").count("recreated in") == len(TAKEN), 90, 0.3)
     lab.offer("3.0", PLAIN)
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 300, 0.3)
@@ -63,9 +65,11 @@ def scenario(lab: Lab) -> None:
     until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 240, 0.3)
     assert labels(node) == everything("new", "old"), labels(node)
     assert on(node, "2.0", PLAIN), "the packages of that cycle were not rolled back"
+    node.look()
     until("the image is denied", lambda: "it did not do here" in (verdict(node, "images-newer") or ""), 90, 0.3)
 
     publish(node, "third")
+    node.look()
     until("the third is pulled", lambda: (verdict(node, "images-newer") or "").count("recreated in") == len(TAKEN), 90, 0.3)
     lab.offer("4.0", PLAIN)
     node.look()

@@ -23,6 +23,7 @@ KEPT = f"ExecStart=/usr/bin/docker run --name kept {RUN} web {IDLE}\n"
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES, with_workloads=True)
     start(node, UNITS)
     lab.configure(node, verify_timeout="60s")

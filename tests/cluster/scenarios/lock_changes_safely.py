@@ -12,6 +12,7 @@ SOMEBODY = "0" * 32
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES)
     lab.configure(node)
     until("the agent uses etcd", lambda: node.status()["strategy"] == "etcd-lock", 10)

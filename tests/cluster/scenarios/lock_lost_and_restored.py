@@ -14,6 +14,7 @@ PORTS = "/etc/default/etcd"
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES)
     listen(node, "http://0.0.0.0:2379,http://0.0.0.0:23790")
     old_way = f'"http://{node.address}:23790"'

@@ -47,11 +47,12 @@ SETTINGS = '[workloads]\nresurrected = "stop"\nusers = ["alice", "bob"]\n'
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True, suite="trixie")
     workloads.configure_podman(node)
     lab.offer("1.0", PACKAGES)
     lab.repo.custom("lab-stops", "1.0")
-    lab.repo.publish()
+    lab.publish()
     lab.install([node], ["lockkeeper", *PACKAGES, "lab-stops"])
     node.write("/etc/lockkeeper/conf.d/workloads.toml", SETTINGS)
     for point in ("pre-reboot", "in-service"):
@@ -78,7 +79,7 @@ def scenario(lab: Lab) -> None:
     risks = workloads_of(node)["risks"]
     assert any("podman does not work" in risk and "toml" in risk for risk in risks), risks
     lab.repo.custom("lab-stops", "3.0")
-    lab.repo.publish()
+    lab.publish()
     lab.wait_updated([node], "3.0", ["lab-stops"], 120)
 
 

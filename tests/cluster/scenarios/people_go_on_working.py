@@ -19,6 +19,7 @@ RUN = "docker run --detach --network=none --stop-signal=SIGKILL"
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True)
     lab.offer("1.0", PACKAGES)
     lab.install([node], ["lockkeeper", *PACKAGES])

@@ -22,6 +22,7 @@ BACK = {"systemd-installed", "systemd-by-hand", "plain", "always"}
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True, suite="trixie")
     workloads.configure_podman(node)
     lab.offer("1.0", KERNEL)

@@ -26,6 +26,7 @@ LONG_AGO = "touch --date='1 hour ago' /var/lib/dpkg/status /var/lib/dpkg/updates
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES)
     lab.repo.custom("lab-kernel", "1.0", postinst=SLOW)
     lab.repo.publish()

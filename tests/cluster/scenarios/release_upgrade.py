@@ -15,6 +15,7 @@ DONE = "rebootctl allow trixie"
 
 @manual.types_its_pages
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     debian(lab, "bookworm", "12.4")
     node = lab.single(PACKAGES)
     # The lab has one address for all releases.

@@ -39,6 +39,7 @@ BACK = {"systemd-installed", "systemd-by-hand", "plain", "always", "sick", "join
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True, suite="trixie")
     node.write("/etc/containers/containers.conf", CONTAINERS_CONF)
     node.write("/etc/containers/storage.conf", STORAGE_CONF + OF_ROOT)

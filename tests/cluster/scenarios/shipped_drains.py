@@ -70,6 +70,7 @@ mv /run/looks.new /var/lib/looks
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(PACKAGES, with_workloads=True)
     prepare(node)
     for hook in HOOKS:

@@ -25,6 +25,7 @@ FLAG = "echo dbus >> /run/reboot-required.pkgs; echo '*** System restart require
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1, with_workloads=False, engines=True, suite="trixie")
     workloads.configure_podman(node)
     publish(lab, node, "1.0")
@@ -147,4 +148,4 @@ def publish(lab: Lab, node: Node, version: str) -> None:
     """Offers a package with a library that a service uses."""
     [library] = node.path("/usr/lib").glob("*-linux-gnu/libz.so.1")
     lab.repo.files("lab-lib", version, {LIBRARY: library.read_bytes()})
-    lab.repo.publish()
+    lab.publish()

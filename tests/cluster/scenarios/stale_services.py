@@ -28,6 +28,7 @@ SETTINGS = '[services]\nnever = ["lab-never*"]\n'
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     [node] = lab.boot(["web-1"], members=1)
     publish(lab, node, "1.0")
     lab.install([node], ["lockkeeper", "lab-lib"])
@@ -103,4 +104,4 @@ def publish(lab: Lab, node: Node, version: str, bad: bool = False) -> None:
     script = f"#!/usr/bin/perl -w\n# {version}\nsleep while 1;\n"
     files = {LIBRARY: library.read_bytes(), SCRIPT: script.encode()} | ({BAD: b""} if bad else {})
     lab.repo.files("lab-lib", version, files)
-    lab.repo.publish()
+    lab.publish()

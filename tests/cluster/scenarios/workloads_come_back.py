@@ -42,6 +42,7 @@ CONTAINERS = [
 
 
 def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
     node = lab.single(KERNEL, with_workloads=True)
     node.write("/etc/lockkeeper/conf.d/workloads.toml", '[workloads]\nresurrected = "stop"\n')
     start(node)
