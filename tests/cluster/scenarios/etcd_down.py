@@ -1,5 +1,6 @@
-"""Without a quorum in etcd nothing reboots and nothing is installed; `status` and `explain` say why and
-since when. When etcd is back, the update goes on by itself.
+"""Without a quorum in etcd nothing reboots and nothing is installed; `status` and `explain` say why and since when.
+With one of three members dead nothing reboots either, since one more would cost the quorum; `explain` names the member.
+When all are back, the update goes on by itself.
 """
 
 from lab.fleet import Lab, each, on
@@ -12,37 +13,62 @@ TIMEOUT = 150
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     nodes = lab.fleet(containers=False)
-    before = {node.name: node.boot_id for node in nodes}
+    *others, dead = nodes
+
     with lab.observe(nodes) as observer:
         each(nodes[1:], lambda node: node.run("systemctl", "stop", "etcd.service"))
-        lab.say("two of three etcd members are stopped")
         lab.offer("2.0", lab.SET)
-        each(nodes, lambda node: node.look())
-        for node in nodes:
-            until(f"{node.name} says why it waits", lambda n=node: store_problem(n), 60, seen=node.explain)
+        without_quorum(lab, nodes)
 
-        seen = {node.name: lab.checks(node) for node in nodes}
-        always(
-            "no node reboots or installs anything",
-            lambda: all(node.boot_id == before[node.name] and on(node, "1.0", lab.SET) for node in nodes),
-            lambda: all(lab.checks(node) >= seen[node.name] + 2 for node in nodes),
-        )
-        for node in nodes:
-            assert node.status()["staged"], "staging goes on without etcd"
-            for said in (node.rebootctl("status", check=False).stdout, node.rebootctl("explain").stdout):
-                assert "lock store" in said and "since" in said, said
-        lab.say(f"all wait: {nodes[0].rebootctl('explain').stdout.strip()}")
+        nodes[1].run("systemctl", "start", "etcd.service")
+        for node in others:
+            until(f"{node.name} names the dead member", lambda n=node: names(n, dead), 60, seen=node.explain)
+        nothing_changes(lab, others)
+        assert dead.boots == 1, "the dead member's node has rebooted"
+        lab.say(f"with one dead member all stay: {others[0].rebootctl('explain').stdout.strip()}")
 
-        each(nodes[1:], lambda node: node.run("systemctl", "start", "etcd.service"))
-        lab.say("etcd is back")
+        dead.run("systemctl", "start", "etcd.service")
         lab.wait_updated(nodes, "2.0", lab.SET, TIMEOUT)
+
     observer.check()
     boots = {node.name: observer.boots(node) for node in nodes}
     assert set(boots.values()) == {1}, boots
 
 
+def without_quorum(lab: Lab, nodes: list[Node]) -> None:
+    """All stage the update, wait, and say why."""
+    for node in nodes:
+        until(f"{node.name} has staged it without etcd", lambda n=node: n.state().get("staged"), 60, seen=node.explain)
+        until(f"{node.name} says why it waits", lambda n=node: store_problem(n), 60, seen=node.explain)
+    nothing_changes(lab, nodes)
+    for node in nodes:
+        assert node.status()["staged"], node.status()
+        for said in (node.rebootctl("status", check=False).stdout, node.rebootctl("explain").stdout):
+            assert "lock store" in said and "since" in said, said
+    lab.say(f"without a quorum all wait: {nodes[0].rebootctl('explain').stdout.strip()}")
+
+
+def nothing_changes(lab: Lab, nodes: list[Node]) -> None:
+    """They are in their first boot and on the old set, though each has checked twice more."""
+    seen = {node.name: lab.checks(node) for node in nodes}
+    always(
+        "no node reboots or installs anything",
+        lambda: all(node.boots == 1 and on(node, "1.0", lab.SET) for node in nodes),
+        lambda: all(lab.checks(node) >= seen[node.name] + 2 for node in nodes),
+    )
+
+
+def verdicts(node: Node) -> list[dict]:
+    """All that `explain` says."""
+    document = node.explain()
+    return [document.get("verdict", {}), *document.get("also", [])]
+
+
 def store_problem(node: Node) -> bool:
     """Does `explain` name the lock store, with a time?"""
-    document = node.explain()
-    verdicts = [document.get("verdict", {}), *document.get("also", [])]
-    return any(v.get("code") == "lock-store-unreachable" and v.get("since") for v in verdicts)
+    return any(v.get("code") == "lock-store-unreachable" and v.get("since") for v in verdicts(node))
+
+
+def names(node: Node, dead: Node) -> bool:
+    """Does `explain` say that this member of etcd is why?"""
+    return any(dead.name in v.get("text", "") and "etcd" in v["text"] for v in verdicts(node))
