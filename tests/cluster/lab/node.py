@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import threading
+from collections.abc import Iterable
 from pathlib import Path
 
 from . import host, net
@@ -25,6 +26,8 @@ MASKED = """
     podman-auto-update.service podman-auto-update.timer
     systemd-timesyncd.service systemd-udevd.service
 """.split()
+# They run at every boot and reload, and look for disks and consoles, which a node does not have.
+GENERATORS = "cryptsetup getty gpt-auto hibernate-resume integritysetup ssh tpm2 veritysetup".split()
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 HOST_BOOT_ID = Path(BOOT_ID).read_text().strip()
 # What nsenter would keep of the host's power: the clock, modules, raw devices, the kernel log.
@@ -41,6 +44,7 @@ class Node(Machine):
         self.id = ""  # lockkeeper's node id, once it is installed
         self.boots = 0
         self._parts: list[str] = []
+        self._versions: tuple[object, dict[str, str]] = (None, {})
         self._run = run
         self._net = network
         self._dir = run.dir / name
@@ -136,6 +140,22 @@ class Node(Machine):
             raise host.CommandFailed(f"{self.name}: {args[-1]}: exit status {done.returncode}: {done.stdout}{done.stderr}")
         return done
 
+    def versions(self, packages: Iterable[str]) -> dict[str, str]:
+        """Scenarios ask several times a second, so dpkg is asked again only when its database has changed."""
+        packages = list(packages)
+        try:
+            database = Path(f"/proc/{self.leader}/root/var/lib/dpkg")
+            status = (database / "status").stat()
+            key = (packages, status.st_ino, status.st_ctime_ns, os.listdir(database / "updates"))
+        except OSError:
+            return super().versions(packages)
+        known, found = self._versions
+        # An empty answer may be that of a node on its way down.
+        if known != key or not found:
+            found = super().versions(packages)
+            self._versions = (key, found)
+        return dict(found)
+
     # ---- looking in from the host ----
 
     def path(self, inside: str) -> Path:
@@ -189,6 +209,8 @@ class Node(Machine):
         self.wants("network-online.target", "systemd-networkd-wait-online.service")
         for unit in MASKED:
             self.mask(unit)
+        for name in GENERATORS:
+            self.write(f"/etc/systemd/system-generators/systemd-{name}-generator", "")
 
     def part(self, inside: str, megabytes: int) -> None:
         """A file system of its own below a path, before the node boots; it outlives reboots."""

@@ -226,6 +226,7 @@ class Repo:
         _replace(self._tree / "dists" / suite / "InRelease", signed.read_bytes())
 
 
+@functools.cache
 def architecture() -> str:
     """Debian's name of this machine's architecture."""
     return command("dpkg", "--print-architecture").stdout.strip()

@@ -19,6 +19,7 @@ PORTS = {
     "docker, restart=no": 8083,
     "docker, restart=always": 8084,
 }
+ENGINE_UNITS = "containerd.service docker.service docker.socket podman.service podman.socket podman-restart.service".split()
 IMAGE = "/var/lib/lab/web.tar"
 UNIT = (
     "[Unit]\nDescription=Lab workload on port {port}\n"
@@ -78,7 +79,7 @@ def configure_podman(node: Node) -> None:
 
 def without_engines(node: Node) -> None:
     """A node (not booted yet) without container engines."""
-    for unit in ("containerd.service", "docker.service", "docker.socket", "podman.service", "podman.socket"):
+    for unit in ENGINE_UNITS:
         node.mask(unit)
 
 
