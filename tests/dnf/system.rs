@@ -33,12 +33,11 @@ impl System {
         system.write(
             "etc/dnf/dnf.conf",
             &format!(
-                "[main]\ngpgcheck=1\ninstallonly_limit=3\n{conf}pluginconfpath={}\n",
+                "[main]\ngpgcheck=1\ninstallonly_limit=3\n{conf}pluginpath={}\npluginconfpath={}\n",
+                plugins(&root).display(),
                 root.join("etc/dnf/plugins").display()
             ),
         );
-        // Debian's dnf keeps copies of what it installs in a repository of its own.
-        system.write("etc/dnf/plugins/local.conf", "[main]\nenabled=0\n");
         let list = root.join("etc/dnf/plugins/versionlock.list");
         let lock = format!("[main]\nenabled=1\nlocklist={}\n", list.display());
         system.write("etc/dnf/plugins/versionlock.conf", &lock);
@@ -112,6 +111,17 @@ impl System {
         let text = run(self.program("dnf").arg("-q").args(query));
         text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
+}
+
+/// A folder with the host's plugins that lockkeeper and the tests use. Loading twenty more takes a
+/// third of each call, and one of them keeps copies of what is installed.
+fn plugins(root: &Path) -> PathBuf {
+    let folder = root.join("usr/lib/dnf-plugins");
+    for name in ["download.py", "versionlock.py"] {
+        let plugin = Path::new("/usr/lib/python3/dist-packages/dnf-plugins").join(name);
+        fs::copy(plugin, parent(&folder, name)).unwrap();
+    }
+    folder
 }
 
 fn parent(root: &Path, path: &str) -> PathBuf {
