@@ -142,7 +142,7 @@ impl Search<'_> {
             way.push(*action);
             from = *before;
         }
-        debug_assert_eq!(from, fingerprint(&self.root));
+        assert_eq!(from, fingerprint(&self.root));
         way.reverse();
         way
     }
