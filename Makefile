@@ -116,7 +116,7 @@ bench-image: deps
 
 ## cluster: all scenarios on real nodes, or those in SCENARIOS
 cluster: deps $(DEB)
-	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 4 $(SCENARIOS)
+	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 5 $(SCENARIOS)
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper; not a part of `make test`
 soak: deps $(DEB)
