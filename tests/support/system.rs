@@ -147,7 +147,8 @@ fn shell(root: &Path) {
     }
 }
 
-/// What an admin may have configured, besides where the system is.
+/// What an admin may have configured, besides where the system is. apt walks its whole hash table
+/// in each call, and the usual size is for a whole distribution.
 fn config(root: &Path) -> PathBuf {
     let path = root.join("etc/apt.conf");
     let solver = env::var("LOCKKEEPER_APT_SOLVER").map(|name| format!("APT::Solver \"{name}\";\n"));
@@ -156,6 +157,7 @@ fn config(root: &Path) -> PathBuf {
         "Dir \"{root}/\";\n\
          Dir::State::status \"{root}/var/lib/dpkg/status\";\n\
          DPkg::Options {{ \"--root={root}\"; }};\n\
+         APT::Cache-HashTableSize \"1021\";\n\
          Acquire::Retries \"0\";\n\
          APT::Default-Release \"stable\";\n\
          {solver}",

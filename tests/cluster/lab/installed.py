@@ -25,6 +25,10 @@ mount -t proc proc root/proc
 mount -t tmpfs tmpfs root/run
 cp "$2" root/run/package.deb
 chroot root env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin dpkg --force-unsafe-io --install /run/package.deb
+# apt walks its whole hash table in each call, and the usual size is for a whole distribution.
+echo 'APT::Cache-HashTableSize "1021";' > root/etc/apt/apt.conf.d/10lab-size
+# Without apt-utils, this hook starts Perl only to say that it does nothing.
+rm -f root/etc/apt/apt.conf.d/70debconf
 """
 
 
