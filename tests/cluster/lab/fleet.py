@@ -42,7 +42,7 @@ timeout = "{etcd_timeout}"
 wait = "1s"
 [verify]
 grace = "3s"
-settle = "2s"
+settle = "{settle}"
 timeout = "{verify_timeout}"
 [schedule]
 min_remaining = "0s"
@@ -171,7 +171,7 @@ class Lab:
             self._prompter.add(node)
             changes.setdefault("interval", prompt.INTERVAL)
         endpoints = ", ".join(f'"{url}"' for url in self.etcd.endpoints)
-        values = {"interval": "10s", "group": "default", "apply": "online", "on_failure": "roll-back", "verify_timeout": "60s", "etcd_timeout": "2s", "canary": "", "endpoints": endpoints, "access": self.etcd.access, **changes}
+        values = {"interval": "10s", "group": "default", "apply": "online", "on_failure": "roll-back", "verify_timeout": "60s", "settle": "2s", "etcd_timeout": "2s", "canary": "", "endpoints": endpoints, "access": self.etcd.access, **changes}
         node.write(CONFIG, SETTINGS.format(strategy=strategy, **values))
         node.run("systemctl", verb, "lockkeeperd.service")
 

@@ -176,10 +176,10 @@ class Node(Machine):
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         path.chmod(mode)
 
-    def processes(self, unit: str) -> list[int]:
-        """Host PIDs of a service of the node."""
+    def processes(self, unit: str, below: str = "system.slice") -> list[int]:
+        """Host PIDs of a unit of the node; of the whole slice when `unit` is empty."""
         top = host.cgroups(self._run.id, self.name)[0]
-        return host.processes(top / "payload" / "system.slice" / unit)
+        return host.processes(top / "payload" / below / unit)
 
     def journal(self, *args: str) -> str:
         """The node's journal, of every boot, read from its disk."""

@@ -32,7 +32,7 @@ TIMEOUT = 10
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     nodes = cluster(lab)
-    each(nodes, lambda node: lab.configure(node, verify_timeout=f"{TIMEOUT}s"))
+    each(nodes, lambda node: lab.configure(node, verify_timeout=f"{TIMEOUT}s", settle="5s"))
 
     lab.offer("2.0", GOOD)
     awaited = watch(lab, nodes, "the update is everywhere", lambda: settled(lab, nodes, "2.0"))

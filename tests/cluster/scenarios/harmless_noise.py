@@ -89,7 +89,7 @@ def scenario(lab: Lab) -> None:
     judge(node)
 
     lab.say("kept; now a bad one among the same noise")
-    lab.configure(node, verify_timeout="45s")
+    lab.configure(node, verify_timeout="45s", settle="5s")
     lab.offer("3.0", KERNEL | {APP: Kind.BAD_SERVICE})
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 180, 0.3)
     lab.say(f"halted: {halt['reason']}")

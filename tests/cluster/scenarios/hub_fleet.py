@@ -58,27 +58,24 @@ def scenario(lab: Lab) -> None:
     each(webs, lambda node: node.run("systemctl", "restart", "lockkeeperd.service"))
     lab.prompt_checks(webs)
 
-    lab.offer("1.1", SET)
-    order = one_at_a_time(webs, "1.1")
-    lab.say(f"one after another, two of them clones: {', '.join(order)}")
-
     webs[0].rebootctl("halt", "--reason", "the shop has a sale")
-    lab.offer("1.2", SET)
-    nobody_begins(lab, webs, "1.1")
+    lab.offer("1.1", SET)
+    nobody_begins(lab, webs, "1.0")
     for node in webs:
         said = node.rebootctl("status").stdout
         assert "HALTED" in said and "the shop has a sale" in said, said
         assert node.explain()["verdict"]["code"] == "halted", node.explain()
     webs[2].rebootctl("resume")
-    one_at_a_time(webs, "1.2")
+    order = one_at_a_time(webs, "1.1")
+    lab.say(f"one after another, two of them clones: {', '.join(order)}")
 
     lab.offer("2.0", BAD)
     halt = until("the group is halted", lambda: webs[0].status()["locks"][0]["halt"], 90, 0.3)
     lab.say(f"halted by {halt['by']}: {halt['reason']}")
     first = next(node for node in webs if node.name == halt["by"])
     others = [node for node in webs if node is not first]
-    until("it is back on 1.2", lambda: first.phase() == "steady" and on(first, "1.2", SET), 90)
-    nobody_begins(lab, others, "1.2")
+    until("it is back on 1.1", lambda: first.phase() == "steady" and on(first, "1.1", SET), 90)
+    nobody_begins(lab, others, "1.1")
     lab.offer("2.1", SET)
     each(others, Node.look)
     others[0].rebootctl("resume")

@@ -32,19 +32,18 @@ def scenario(lab: Lab) -> None:
     lab.offer("1.0", KERNEL | TOOL)
     lab.install([node], ["lockkeeper", "lab-lib", *KERNEL, *TOOL])
     node.write("/etc/systemd/system/lab-library.service", UNIT)
-    mark = f"idle-{node.id}"
     node.script(
         f"podman import --quiet {workloads.IMAGE} localhost/web >&2\n"
-        f"podman run --quiet --detach --stop-signal=SIGKILL --network=none --name plain localhost/web /bin/idle {mark} >&2\n"
+        "podman run --quiet --detach --stop-signal=SIGKILL --network=none --name plain localhost/web /bin/idle >&2\n"
         "systemctl daemon-reload; systemctl enable -q --now lab-library.service >&2"
     )
     node.write("/etc/lockkeeper/conf.d/soft.toml", SETTINGS)
     lab.configure(node)
     boot = node.boot_id
     assert soft_reboots(node) == 0, soft_reboots(node)
-    assert Watch.runs(mark), "the container does not run"
+    assert Watch.runs(node), "the container does not run"
 
-    with Watch(mark) as soft:
+    with Watch(node) as soft:
         publish(lab, node, "2.0")
         lab.wait_updated([node], "2.0", ["lab-lib"], 150)
     assert (node.boot_id, soft_reboots(node)) == (boot, 1), (boot, node.boot_id, soft_reboots(node))
@@ -65,7 +64,7 @@ def scenario(lab: Lab) -> None:
     node.script(FLAG)
     lab.offer("3.0", TOOL)
     node.look()
-    until("it leaves", lambda: not Watch.runs(mark), 60, 0.01)
+    until("it leaves", lambda: not Watch.runs(node), 60, 0.01)
     assert node.phase() == "rebooting", node.phase()
     node.power_cut()
     lab.say("it lost power in a soft-reboot")
@@ -73,10 +72,10 @@ def scenario(lab: Lab) -> None:
     node.wait_up()
     until("it is at rest", lambda: at_rest(lab, node), 120, 0.3)
     assert node.boot_id != boot and soft_reboots(node) == 0, (boot, node.boot_id, soft_reboots(node))
-    assert Watch.runs(mark), "the container is not back"
+    assert Watch.runs(node), "the container is not back"
 
     boot = node.boot_id
-    with Watch(mark) as full:
+    with Watch(node) as full:
         lab.offer("2.0", KERNEL)
         lab.wait_updated([node], "2.0", KERNEL, 150)
     assert node.boot_id != boot and soft_reboots(node) == 0, (boot, node.boot_id, soft_reboots(node))
@@ -87,17 +86,17 @@ def scenario(lab: Lab) -> None:
     node.rebootctl("reboot", "--now")
     until("it has rebooted", lambda: node.boot_id not in (None, boot) and at_rest(lab, node), 120, 0.3)
     assert soft_reboots(node) == 0, soft_reboots(node)
-    assert Watch.runs(mark), "the container is not back"
+    assert Watch.runs(node), "the container is not back"
     lab.say(f"the container was down for {soft.longest:.1f} s in a soft-reboot, {full.longest:.1f} s in a full one")
     assert 0 < soft.longest and 0 < full.longest, (soft.longest, full.longest)
 
 
 class Watch:
-    """Looks, from outside, at a process with this word in its command line: the longest time it was away."""
+    """Looks, from outside, at the container's process: the longest time it was away."""
 
-    def __init__(self, mark: str) -> None:
+    def __init__(self, node: Node) -> None:
         self.longest = 0.0
-        self._mark = mark
+        self._node = node
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._look, daemon=True)
 
@@ -112,21 +111,21 @@ class Watch:
     def _look(self) -> None:
         seen = time.monotonic()
         while not self._over.wait(0.05):
-            if self.runs(self._mark):
+            if self.runs(self._node):
                 now = time.monotonic()
                 gap, seen = now - seen, now
                 # Less is the pace of the looks.
                 self.longest = max(self.longest, gap if gap > 0.5 else 0.0)
 
     @staticmethod
-    def runs(mark: str) -> bool:
-        """Whether the container's own process is there; podman and conmon have the word among others."""
-        for path in Path("/proc").glob("[0-9]*/cmdline"):
+    def runs(node: Node) -> bool:
+        """Whether the container's own process is there; podman and conmon only name its command."""
+        for pid in node.processes("", below="machine.slice"):
             try:
-                words = path.read_bytes().split(b"\0")
+                words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if words[:3] == [b"/bin/busybox", b"sh", b"/bin/idle"] and mark.encode() in words:
+            if words[:3] == [b"/bin/busybox", b"sh", b"/bin/idle"]:
                 return True
         return False
 

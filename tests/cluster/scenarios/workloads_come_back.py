@@ -55,6 +55,7 @@ def scenario(lab: Lab) -> None:
     lab.wait_updated([node], "2.0", KERNEL, 240)
     judge(lab, node, before)
 
+    node.script("docker ps --quiet --filter name=shop-app | xargs docker rm --force >&2")
     node.path("/etc/tmpfiles.d/lab.conf").unlink()
     lab.configure(node, verify_timeout="10s", on_failure="stay")
     lab.offer("3.0", KERNEL)
