@@ -43,7 +43,7 @@ test:
 ## test-long: what is run before a release, besides `make test`; takes hours
 test-long: deps
 	$(SUDO) env "PATH=$$PATH" cargo test --locked --test core_model --test lock_faults --test lock_model
-	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_faults
+	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_contract --test lock_faults
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
 	$(MAKE) cluster soak test-next fuzz test-vm
 
