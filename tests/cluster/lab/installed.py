@@ -1,6 +1,6 @@
 """The package under test, installed once for all the nodes of a run.
 
-Installing it costs more than an update with a reboot. So dpkg installs it on each base once, with nothing running, as
+Installing it costs several times as much as a boot. So dpkg installs it on each base once, with nothing running, as
 an image builder would. What dpkg wrote is a layer between the base and each node's own disk.
 """
 
