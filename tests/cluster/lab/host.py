@@ -8,6 +8,7 @@ later without touching anything else. A run is alive while its process holds the
 from __future__ import annotations
 
 import fcntl
+import fnmatch
 import os
 import re
 import secrets
@@ -87,14 +88,15 @@ def cgroups(run_id: str, node: str = "") -> list[Path]:
     return [top / f"{PREFIX}{run_id}" / node for top in tops]
 
 
+def files(top: Path, pattern: str) -> list[Path]:
+    """The matching files below a folder that is in use. `Path.rglob` fails when a folder goes away meanwhile."""
+    return [Path(folder, name) for folder, _, names in os.walk(top) for name in fnmatch.filter(names, pattern)]
+
+
 def processes(cgroup: Path) -> list[int]:
     """Every process in a cgroup and below."""
     found = []
-    try:
-        files = list(cgroup.rglob("cgroup.procs"))
-    except OSError:
-        files = []  # the cgroup went away while it was walked
-    for file in files:
+    for file in files(cgroup, "cgroup.procs"):
         try:
             found += [int(pid) for pid in file.read_text().split()]
         except OSError:
