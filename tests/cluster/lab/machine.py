@@ -87,6 +87,11 @@ class Machine:
         """`rebootctl explain --json`; `NoAnswer` when that is no document."""
         return self._document("explain")
 
+    def verdicts(self) -> list[dict]:
+        """All that `explain` says, the main verdict first."""
+        document = self.explain()
+        return [document["verdict"], *document["also"]]
+
     def _document(self, verb: str) -> dict:
         try:
             return json.loads(self.enter("/usr/bin/rebootctl", verb, "--json", check=False).stdout)

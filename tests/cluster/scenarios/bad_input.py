@@ -97,9 +97,8 @@ def check_fails(node: Node, code: str, word: str) -> None:
     """`check` fails with a message; status, explain and journal have it; nothing is staged."""
     done = node.rebootctl("check", check=False)
     assert done.returncode == 1 and word in done.stderr.lower(), (done.returncode, done.stdout, done.stderr)
-    document = node.explain()
-    verdicts = {v["code"]: v["text"] for v in (document["verdict"], *document["also"])}
-    assert word in verdicts.get(code, "").lower(), document
+    verdicts = {v["code"]: v["text"] for v in node.verdicts()}
+    assert word in verdicts.get(code, "").lower(), verdicts
     assert word in node.rebootctl("status").stdout.lower()
     assert word in node.journal("-u", "lockkeeperd").lower()
     assert node.status()["staged"] is None
@@ -124,6 +123,5 @@ def not_etcd(lab: Lab, node: Node) -> None:
 
 def endpoint_problem(node: Node) -> str | None:
     """What `explain` says about the endpoint."""
-    document = node.explain()
-    texts = [v.get("text", "") for v in (document.get("verdict", {}), *document.get("also", []))]
+    texts = [v["text"] for v in node.verdicts()]
     return next((text for text in texts if repo.URL.removeprefix("http://") in text), None)

@@ -14,17 +14,18 @@ def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     nodes = lab.fleet(containers=False)
     *others, dead = nodes
+    before = {node.name: node.boot_id for node in nodes}
 
     with lab.observe(nodes) as observer:
         each(nodes[1:], lambda node: node.run("systemctl", "stop", "etcd.service"))
         lab.offer("2.0", lab.SET)
-        without_quorum(lab, nodes)
+        without_quorum(lab, nodes, before)
 
         nodes[1].run("systemctl", "start", "etcd.service")
         for node in others:
-            until(f"{node.name} names the dead member", lambda n=node: names(n, dead), 60, seen=node.explain)
-        nothing_changes(lab, others)
-        assert dead.boots == 1, "the dead member's node has rebooted"
+            until(f"{node.name} names the dead member", lambda n=node: names(n, dead), 60, 0.05, node.explain)
+        nothing_changes(lab, others, before)
+        assert dead.boot_id == before[dead.name], "the dead member's node has rebooted"
         lab.say(f"with one dead member all stay: {others[0].rebootctl('explain').stdout.strip()}")
 
         dead.run("systemctl", "start", "etcd.service")
@@ -35,40 +36,34 @@ def scenario(lab: Lab) -> None:
     assert set(boots.values()) == {1}, boots
 
 
-def without_quorum(lab: Lab, nodes: list[Node]) -> None:
+def without_quorum(lab: Lab, nodes: list[Node], before: dict[str, str | None]) -> None:
     """All stage the update, wait, and say why."""
+    each(nodes, Node.look)
     for node in nodes:
-        until(f"{node.name} has staged it without etcd", lambda n=node: n.state().get("staged"), 60, seen=node.explain)
         until(f"{node.name} says why it waits", lambda n=node: store_problem(n), 60, seen=node.explain)
-    nothing_changes(lab, nodes)
+    nothing_changes(lab, nodes, before)
     for node in nodes:
-        assert node.status()["staged"], node.status()
+        assert node.status()["staged"], "staging goes on without etcd"
         for said in (node.rebootctl("status", check=False).stdout, node.rebootctl("explain").stdout):
             assert "lock store" in said and "since" in said, said
     lab.say(f"without a quorum all wait: {nodes[0].rebootctl('explain').stdout.strip()}")
 
 
-def nothing_changes(lab: Lab, nodes: list[Node]) -> None:
-    """They are in their first boot and on the old set, though each has checked twice more."""
+def nothing_changes(lab: Lab, nodes: list[Node], before: dict[str, str | None]) -> None:
+    """They are in the boot from `before` and on the old set, though each has checked twice more."""
     seen = {node.name: lab.checks(node) for node in nodes}
     always(
         "no node reboots or installs anything",
-        lambda: all(node.boots == 1 and on(node, "1.0", lab.SET) for node in nodes),
+        lambda: all(node.boot_id == before[node.name] and on(node, "1.0", lab.SET) for node in nodes),
         lambda: all(lab.checks(node) >= seen[node.name] + 2 for node in nodes),
     )
 
 
-def verdicts(node: Node) -> list[dict]:
-    """All that `explain` says."""
-    document = node.explain()
-    return [document.get("verdict", {}), *document.get("also", [])]
-
-
 def store_problem(node: Node) -> bool:
     """Does `explain` name the lock store, with a time?"""
-    return any(v.get("code") == "lock-store-unreachable" and v.get("since") for v in verdicts(node))
+    return any(v.get("code") == "lock-store-unreachable" and v.get("since") for v in node.verdicts())
 
 
 def names(node: Node, dead: Node) -> bool:
     """Does `explain` say that this member of etcd is why?"""
-    return any(dead.name in v.get("text", "") and "etcd" in v["text"] for v in verdicts(node))
+    return any(dead.name in v["text"] and "etcd" in v["text"] for v in node.verdicts())
