@@ -121,9 +121,8 @@ def remove_cgroups(run_id: str, node: str = "") -> None:
             for pid in alive:
                 kill(pid, signal.SIGKILL)
             time.sleep(0.02)
-        for directory in sorted((d for d in top.rglob("*") if d.is_dir()), reverse=True):
-            _quiet_rmdir(directory)
-        _quiet_rmdir(top)
+        for directory, _, _ in os.walk(top, topdown=False):
+            _quiet_rmdir(Path(directory))
 
 
 def kill(pid: int, number: signal.Signals | int) -> None:
