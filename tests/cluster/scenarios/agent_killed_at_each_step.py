@@ -52,7 +52,7 @@ class Hunt:
 
 
 def scenario(lab: Lab) -> None:
-    lab.boot(["etcd-1"], members=1, with_workloads=False)
+    lab.boot(["etcd-1"], members=1, with_workloads=False, fresh=True)
     nodes = lab.boot(["web-1", "web-2", "web-3"], members=0)
     for node in nodes:
         lab.offer("1.0", {package(node): Kind.REBOOT})

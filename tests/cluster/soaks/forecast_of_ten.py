@@ -5,7 +5,7 @@ from scenarios import fleet_is_seen as story
 
 
 def scenario(lab: Lab) -> None:
-    lab.boot(["lock"], members=1, with_workloads=False)
+    lab.boot(["lock"], members=1, with_workloads=False, fresh=True)
     webs = lab.boot([f"web-{n}" for n in range(1, 11)], members=0, with_workloads=False)
     lab.offer("1.0", story.SET)
     lab.install(webs, ["lockkeeper", *story.SET])
