@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterable
 from pathlib import Path
 
-from . import host, net
+from . import host, net, paths
 from .machine import Machine
 from .wait import until
 
@@ -159,19 +159,20 @@ class Node(Machine):
     # ---- looking in from the host ----
 
     def path(self, inside: str) -> Path:
-        """The host's path of a file on the node's disk."""
-        return self.root / inside.lstrip("/")
+        """The host's path of a file on the node's disk. If the file itself is a link, that is not followed."""
+        directory, name = os.path.split(inside)
+        return paths.resolve(self.root, directory) / name
 
     def read(self, inside: str) -> str | None:
         """The text of a file on the node's disk; `None` when there is none."""
         try:
-            return self.path(inside).read_text(encoding="utf-8")
+            return paths.resolve(self.root, inside).read_text(encoding="utf-8")
         except OSError:
             return None
 
     def write(self, inside: str, content: str | bytes, mode: int = 0o644) -> None:
         """Writes a file on the node's disk."""
-        path = self.path(inside)
+        path = paths.resolve(self.root, inside)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         path.chmod(mode)

@@ -10,6 +10,7 @@ def scenario(lab: Lab) -> None:
     one, two = lab.boot(["web-1", "web-2"], members=1, with_workloads=False, fresh=True)
     for number, node in enumerate((one, two)):
         node.id = f"{number:032x}"
+    links_stay_inside(lab, one)
 
     with lab.observe([one, two]) as observer:
         one.script("systemctl reboot", check=False)
@@ -40,6 +41,17 @@ def scenario(lab: Lab) -> None:
         assert "2 nodes out of service" in str(error), error
     else:
         raise AssertionError("the observer did not complain about two nodes out of service")
+
+
+def links_stay_inside(lab: Lab, node: Node) -> None:
+    """A node's links to absolute paths, or above its root, lead to the node's files and not to the host's."""
+    target = lab.dir / "link-target"
+    target.mkdir()
+    node.script(f"ln -s {target}/a /srv/file; ln -s {target} /srv/directory; ln -s {'../' * 20}{target}/c /srv/upwards")
+    for link, name in (("/srv/file", "a"), ("/srv/directory/b", "b"), ("/srv/upwards", "c")):
+        node.write(link, name)
+        assert not list(target.iterdir()), f"{link} was written to the host"
+        assert node.read(link) == node.read(f"{target}/{name}") == name
 
 
 def sees(observer: Observer, node: Node, state: str) -> None:
