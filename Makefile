@@ -30,8 +30,9 @@ deps:
 	@scripts/install-deps
 
 ## check: formatting and lints
-check:
+check: deps
 	cargo fmt --check
+	scripts/lint-scripts
 	cargo clippy --all-targets --locked -- -D warnings
 
 ## test: what every change must pass, from the lints to the cluster of real nodes
