@@ -32,6 +32,8 @@ mod fleetlock;
 mod groups;
 #[path = "support/guarded.rs"]
 mod guarded;
+#[path = "lock_contract/halts.rs"]
+mod halts;
 #[path = "lock_contract/history.rs"]
 mod history;
 #[path = "support/hub.rs"]
@@ -142,6 +144,8 @@ contract! {
     groups::what_happened_is_told_in_order
     groups::an_overdue_mark_is_made_once_and_only_on_this_very_holder
     groups::every_group_that_was_used_is_known
+    halts::each_resume_lifts_one_halt_and_failures_last
+    halts::each_time_limit_ends_only_its_own_halt
     polling::a_refused_poll_of_a_ticket_holder_writes_nothing
     polling::who_no_longer_polls_leaves_the_queue
     polling::pollers_and_waiters_stand_in_one_queue
@@ -158,6 +162,8 @@ fleetlock_contract! {
     promises::a_slot_taken_away_by_an_admin_is_no_error_for_its_holder
     promises::a_slot_taken_by_hand_is_waited_for
     promises::an_admins_change_that_is_already_made_writes_nothing
+    halts::each_resume_lifts_one_halt_and_failures_last
+    halts::each_time_limit_ends_only_its_own_halt
     fleetlock::an_id_that_an_agent_uses_is_refused
     fleetlock::releasing_what_is_not_held_writes_nothing
     fleetlock::who_leaves_while_waiting_does_not_block_the_queue

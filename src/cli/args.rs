@@ -196,7 +196,8 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Resume this machine's halted groups, or one.
+    /// Lift a halt of this machine's groups, or of one, and print which halts remain. An admin's halt is
+    /// lifted first; the halt of a failed update only if there is no other.
     Resume {
         /// Why, for the history.
         #[arg(long, default_value = "")]

@@ -8,6 +8,7 @@ use crate::{
     core::{
         cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
         doctor::{Finding, Severity},
+        fleet::text::one_line,
         lock::history::Entry,
         reboot::stale::{Fate, Report},
         workloads::{boot::Comes, outlook::Outlook, owner::Owner},
@@ -60,13 +61,13 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         let names: Vec<&str> = lock.queue.iter().map(|ticket| ticket.name.as_str()).collect();
         let _ = write!(text, "\nQueue: {}\n", names.join(", "));
     }
-    if let Some(halt) = &lock.halt {
+    for halt in lock.halts() {
         let _ = write!(
             text,
             "\nHALTED by {} {}: {}\n  nobody is admitted until {}`{resume}`\n",
-            halt.by,
+            one_line(&halt.by),
             ago(halt.since, now),
-            halt.reason,
+            one_line(&halt.reason),
             halt.expires.map(|at| format!("{at} or ")).unwrap_or_default(),
         );
     }

@@ -57,23 +57,22 @@ pub async fn decide(
     Ok((Some(wish), AcceptedDoc { accepted, ..AcceptedDoc::default() }))
 }
 
-/// Lets the groups go on that this machine has halted; answers with their names.
+/// Lifts this machine's own halts. Returns the groups that have no other halt, and so continue.
 pub async fn resume(snapshot: &Snapshot) -> Result<Vec<String>, String> {
     let views = snapshot.store.view(&snapshot.groups).await.map_err(|error| chain(&error))?;
-    let is_own = |by: &str| by == snapshot.name;
     let own =
-        views.iter().filter(|(_, view)| view.slots.halt.as_ref().is_some_and(|h| is_own(&h.by)));
+        views.iter().filter(|(_, view)| view.slots.halts().any(|halt| halt.by == snapshot.name));
     let mut resumed = Vec::new();
     for (group, _) in own {
         let reason = "this machine was taken as it is".to_owned();
         let change = Change { op: AdminOp::Resume, by: snapshot.name.clone(), reason };
-        snapshot.store.admin(group, &change).await.map_err(|error| {
+        let after = snapshot.store.admin(group, &change).await.map_err(|error| {
             format!(
                 "accepted, but group {group} is still halted: {} (`rebootctl resume` lets it go on)",
                 chain(&error)
             )
         })?;
-        resumed.push(group.clone());
+        resumed.extend(after.slots.halt.is_none().then(|| group.clone()));
     }
     Ok(resumed)
 }

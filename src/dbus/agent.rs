@@ -88,6 +88,9 @@ pub struct LockDoc {
     pub queue: Vec<QueuedDoc>,
     /// The group is stopped.
     pub halt: Option<Halt>,
+    /// Its other halts, which end no later than `halt`.
+    #[serde(default)]
+    pub more_halts: Vec<Halt>,
     /// The group settles after an unlock: nobody is admitted yet.
     pub settling: bool,
     /// Why the lock cannot be seen now. What else is here is then the last good look, or nothing.
@@ -177,6 +180,11 @@ pub struct AcceptedDoc {
 }
 
 impl LockDoc {
+    /// All halts of the group.
+    pub fn halts(&self) -> impl Iterator<Item = &Halt> {
+        self.halt.iter().chain(&self.more_halts)
+    }
+
     /// The document of a look at a group; `phase` tells a holder's phase by node id.
     #[must_use]
     pub fn of(
@@ -213,6 +221,7 @@ impl LockDoc {
                 })
                 .collect(),
             halt: view.slots.halt.clone(),
+            more_halts: view.slots.more_halts.clone(),
             settling: view.settling,
             error: None,
             seen,

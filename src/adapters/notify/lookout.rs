@@ -62,7 +62,8 @@ impl Lookout {
             own.groups = Box::pin(store.view(machine.groups())).await?;
             own.groups.retain(|_, view| {
                 view.slots.holders.clear();
-                view.slots.halt.as_ref().is_some_and(|halt| halt.by == machine.record.name)
+                view.slots = view.slots.retain_halts(|halt| halt.by == machine.record.name);
+                view.slots.halt.is_some()
             });
             if own.groups.is_empty() {
                 self.settled = undone;

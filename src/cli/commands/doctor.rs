@@ -271,7 +271,10 @@ async fn status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
 fn agent(status: StatusDoc) -> Agent {
     let now = clock::wall();
     let waits = |verdict| Waits::at(verdict, now);
-    let halts = status.locks.into_iter().filter_map(|lock| Some((lock.group, lock.halt?)));
+    let halts = status
+        .locks
+        .iter()
+        .flat_map(|lock| lock.halts().map(|halt| (lock.group.clone(), halt.clone())));
     Agent {
         version: status.agent,
         never_rebooted: status.last_reboot.is_none(),

@@ -10,7 +10,10 @@ use crate::{
     adapters::{clock, lock::etcd::Access},
     cli::{args::Target, error::CliError, output::print},
     config,
-    core::lock::{change::AdminOp, semaphore::Halt},
+    core::{
+        fleet::text::one_line,
+        lock::{change::AdminOp, halts::lifted_by, semaphore::Halt},
+    },
     dbus::agent::{LockDoc, StatusDoc},
 };
 
@@ -35,52 +38,80 @@ pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Re
         }
         Reach::Store(_) => vec![known_group(&reach, &target).await?],
     };
-    let several = groups.len() > 1;
-    let mut already = String::new();
-    for (group, before, after) in
-        each(&reach, groups, AdminOp::Halt { halt, for_secs }, reason).await?
-    {
-        match (before.halt, after.halt) {
-            (_, None) => {
-                return Err(CliError::Store(format!(
-                    "group {group} is not halted: the lock server has no halt (docs/fleet-lock.md)"
-                )));
-            }
-            (Some(old), Some(now)) if old == now => {
-                let which = if several { format!("group {group} is ") } else { String::new() };
-                let _ = writeln!(
-                    already,
-                    "{which}halted already by {}: {}; that halt stays as it is (`rebootctl resume` lifts it)",
-                    old.by, old.reason
-                );
-            }
-            (_, Some(_)) => {}
+    let op = AdminOp::Halt { halt: halt.clone(), for_secs };
+    let mut text = String::new();
+    for (group, before, after) in each(&reach, groups, op, reason).await? {
+        if after.halt.is_none() {
+            return Err(CliError::Store(format!(
+                "group {group} is not halted: the lock server has no halt (docs/fleet-lock.md)"
+            )));
+        }
+        for old in before.halts().filter(|old| after.halts().any(|kept| kept == *old)) {
+            let _ = writeln!(text, "group {group} is halted already {}", describe(old));
+        }
+        if !after.halts().any(|kept| (&kept.by, &kept.reason) == (&halt.by, &halt.reason)) {
+            eprintln!(
+                "warning: this halt was not recorded in group {group}, because the hub or the agent is too old \
+                 to keep two halts. `rebootctl resume` will lift the earlier one"
+            );
         }
     }
-    print(&already)
+    print(&text)
 }
 
-/// Lifts the halt of the group that is named, or of all of this machine's.
+/// Lifts a halt of the group that is named, or of this machine's groups: see [`lifted_by`].
 pub async fn resume(reason: String, target: Target) -> Result<u8, CliError> {
     let reach = Reach::of(&target);
-    let groups = match (&reach, &target.group) {
-        (Reach::Agent, Some(group)) => vec![group.clone()],
-        (Reach::Agent, None) => {
-            let doc = status().await?;
-            let halted: Vec<String> =
-                doc.locks.iter().filter(|l| l.halt.is_some()).map(|l| l.group.clone()).collect();
-            if halted.is_empty() {
-                // This machine's own halt, if it has one, is lifted whatever its strategy is.
-                reaches_fleet(&doc, "resume")?;
-                doc.groups
-            } else {
-                halted
-            }
-        }
-        (Reach::Store(_), _) => vec![known_group(&reach, &target).await?],
+    let (groups, untouched) = match (&reach, &target.group) {
+        (Reach::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
+        (Reach::Agent, None) => groups_to_resume(status().await?)?,
+        (Reach::Store(_), _) => (vec![known_group(&reach, &target).await?], Vec::new()),
     };
-    each(&reach, groups, AdminOp::Resume, reason).await?;
-    Ok(0)
+    let changed = each(&reach, groups, AdminOp::Resume, reason).await?;
+    let mut text = String::new();
+    for (group, before, after) in &changed {
+        if before.halt.is_none() {
+            let _ = writeln!(text, "group {group} was not halted");
+        }
+        for halt in before.halts().filter(|halt| after.halts().all(|kept| kept != *halt)) {
+            let _ = writeln!(text, "group {group}: lifted the halt {}", describe(halt));
+        }
+    }
+    let locks = changed.iter().map(|(_, _, after)| after).chain(&untouched);
+    let remaining: Vec<_> =
+        locks.flat_map(|lock| lock.halts().map(|halt| (&lock.group, halt))).collect();
+    for (group, halt) in &remaining {
+        let _ = writeln!(text, "group {group} is still halted {}", describe(halt));
+    }
+    if !remaining.is_empty() {
+        text.push_str("to lift the next halt, repeat this command\n");
+    }
+    print(&text)
+}
+
+/// The groups of this machine that a `resume` changes, and the locks of the others. One halt is selected among
+/// all groups, so that `halt --group a` and `resume` do not lift a failure in group b.
+fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliError> {
+    if let [first, _, ..] = doc.locks.as_slice()
+        && let Some(error) = &first.error
+    {
+        return Err(CliError::Store(format!("cannot read the halts: {}", error.text)));
+    }
+    let lifted = lifted_by(&admin()?, doc.locks.iter().flat_map(LockDoc::halts));
+    if lifted.is_empty() {
+        // This machine's own halt, if it has one, is lifted whatever its strategy is.
+        reaches_fleet(&doc, "resume")?;
+        return Ok((doc.groups, Vec::new()));
+    }
+    let (changed, untouched): (Vec<_>, Vec<_>) =
+        doc.locks.iter().cloned().partition(|lock| lock.halts().any(|halt| lifted.contains(&halt)));
+    Ok((changed.into_iter().map(|lock| lock.group).collect(), untouched))
+}
+
+/// `by WHO: REASON`, with the time limit if there is one.
+fn describe(halt: &Halt) -> String {
+    let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
+    one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
 }
 
 /// Makes a change to each of the groups; answers with their locks before and after. What was done before

@@ -45,7 +45,7 @@ fn unreadable(what: &str, why: &str) -> Finding {
 
 fn of_group(store: &Store, group: &str, view: &SlotsView) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(view.slots.halt.iter().map(|halt| halted(group, halt, &target(store, group))));
+    findings.extend(view.slots.halts().map(|halt| halted(group, halt, &target(store, group))));
     let holders = view.slots.holders.iter();
     findings.extend(holders.filter_map(|holder| of_holder(store, group, holder)));
     findings

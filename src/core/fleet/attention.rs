@@ -100,12 +100,6 @@ pub fn troubles(
     found
 }
 
-/// Whether a person halted the group, rather than a machine that failed.
-#[must_use]
-pub fn is_deliberate(halt: &Halt) -> bool {
-    halt.by.starts_with("an admin")
-}
-
 fn not_back<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Trouble<'a> {
     let last = fleet
         .machines

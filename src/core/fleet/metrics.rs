@@ -8,13 +8,15 @@ use std::{
 use jiff::Timestamp;
 
 use super::{
-    attention::is_deliberate,
     overview::{Fleet, NOT_HEARD, UNKNOWN},
     record::{NodeRecord, Report},
 };
-use crate::core::cycle::{
-    state::{DOWN, IN_SERVICE},
-    verdict::Word,
+use crate::core::{
+    cycle::{
+        state::{DOWN, IN_SERVICE},
+        verdict::Word,
+    },
+    lock::semaphore::Halt,
 };
 
 /// The names of all shipped alerts begin with this.
@@ -119,7 +121,7 @@ fn groups(out: &mut Gauges, fleet: &Fleet) {
         groups().map(|(group, view)| ([group], u8::from(view.settling))),
     );
     let halts = groups().flat_map(|(group, view)| {
-        let deliberate = view.slots.halt.as_ref().map(is_deliberate);
+        let deliberate = view.slots.halt.as_ref().map(Halt::is_deliberate);
         [("admin", true), ("update", false)]
             .map(|(cause, is)| ([group, ("cause", cause)], u8::from(deliberate == Some(is))))
     });

@@ -1,11 +1,21 @@
 //! Short, single-line forms of text that comes from other machines.
 
-/// `text` on one line, without characters that steer a terminal, and at most `most` bytes long.
+/// Whether `letter` moves the cursor, starts an escape sequence, or reorders the text around it.
+#[must_use]
+pub fn steers_terminal(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// `text` on one line, without characters that steer a terminal.
+#[must_use]
+pub fn one_line(text: &str) -> String {
+    text.replace(steers_terminal, " ")
+}
+
+/// The same, at most `most` bytes long.
 #[must_use]
 pub fn line(text: &str, most: usize) -> String {
-    let steers =
-        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    cut(&text.replace(steers, " "), most)
+    cut(&one_line(text), most)
 }
 
 /// At most `most` bytes of `text`, with an ellipsis if there was more.

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    halts::lifted_by,
     history::{Entry, What},
     semaphore::{Halt, Holder, Refusal, Slots},
 };
@@ -36,7 +37,7 @@ pub enum AdminOp {
         /// It ends by itself after so many seconds, by the store's clock.
         for_secs: Option<u64>,
     },
-    /// Let the group go on.
+    /// Lift the halts that [`lifted_by`] selects.
     Resume,
     /// This very halt has lasted for its time.
     EndHalt(Halt),
@@ -55,14 +56,25 @@ impl Change {
     /// # Errors
     /// When the semaphore's rules forbid it.
     pub fn apply(&self, slots: &Slots) -> Result<Slots, Refusal> {
+        self.reapply(slots, slots)
+    }
+
+    /// The same for a retry. A `resume` selects its halts in `first`, the semaphore that the first attempt read:
+    /// that attempt may have succeeded, and the retry must not lift the next halt.
+    ///
+    /// # Errors
+    /// When the semaphore's rules forbid it.
+    pub fn reapply(&self, first: &Slots, slots: &Slots) -> Result<Slots, Refusal> {
         match &self.op {
             AdminOp::SetMax(max) => slots.with_max(*max),
             AdminOp::Lock(holder) => slots.admit(holder, 0),
             AdminOp::Unlock(node) => Ok(slots.without(node)),
             AdminOp::Halt { halt, .. } => Ok(slots.halted(halt.clone())),
-            AdminOp::Resume => Ok(slots.resumed()),
-            AdminOp::EndHalt(halt) if slots.halt.as_ref() == Some(halt) => Ok(slots.resumed()),
-            AdminOp::EndHalt(_) => Ok(slots.clone()),
+            AdminOp::Resume => {
+                let lifted = lifted_by(&self.by, first.halts());
+                Ok(slots.retain_halts(|halt| !lifted.contains(&halt)))
+            }
+            AdminOp::EndHalt(ended) => Ok(slots.retain_halts(|halt| halt != ended)),
             AdminOp::MarkOverdue { node, nonce } => Ok(slots.with_overdue(node, nonce)),
         }
     }
@@ -92,7 +104,10 @@ impl Change {
             AdminOp::Lock(holder) => (What::LockedByHand, holder.node.clone(), holder.name.clone()),
             AdminOp::Unlock(node) => (What::UnlockedByForce, node.clone(), held(node)),
             AdminOp::Halt { .. } => (What::Halted, String::new(), String::new()),
-            AdminOp::Resume | AdminOp::EndHalt(_) => (What::Resumed, String::new(), String::new()),
+            AdminOp::Resume | AdminOp::EndHalt(_) => {
+                let halted = self.apply(before).is_ok_and(|after| after.halt.is_some());
+                (What::Resumed, String::new(), if halted { "still halted" } else { "" }.to_owned())
+            }
             AdminOp::MarkOverdue { node, .. } => (What::Overdue, node.clone(), held(node)),
         };
         let release = match &self.op {

@@ -1,32 +1,112 @@
-//! Which halts that end by themselves have lasted for their time?
+//! The halts of a group: how they add up, which ones a `resume` lifts, and when they expire.
 //!
-//! The store ends them by a lease, and etcd gives a lease its full time again with each new leader. So each
-//! observer measures, on its own monotonic clock, how long it has seen one and the same halt, as it does with
-//! [holders](super::overdue). One that has just started to look leaves it to the others, and to the lease.
+//! A group can have several halts, and each one ends separately. [`Slots::halt`] is the one that lasts longest, so
+//! admission needs no other, and neither does version 0.1, which knows only that field.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::semaphore::{Halt, Views};
+use super::semaphore::{Halt, Slots, Views};
 use crate::core::time::Mono;
 
-/// What an observer remembers of the halts it sees, by group.
+impl Halt {
+    /// Whether an admin made this halt, rather than a machine that failed.
+    #[must_use]
+    pub fn is_deliberate(&self) -> bool {
+        self.by.starts_with("an admin") || self.expires.is_some()
+    }
+
+    /// Whether `other` repeats this halt. An admin's halts differ by reason, a machine's by release.
+    fn is_repeated_by(&self, other: &Self) -> bool {
+        let both_failures = !self.is_deliberate() && !other.is_deliberate();
+        (&self.by, &self.release) == (&other.by, &other.release)
+            && (both_failures || self.reason == other.reason)
+    }
+
+    fn outlasts(&self, other: &Self) -> bool {
+        other.expires.is_some_and(|theirs| self.expires.is_none_or(|ours| ours > theirs))
+    }
+}
+
+impl Slots {
+    /// All halts: failures, then admins' halts without a time limit, then the others by descending end.
+    pub fn halts(&self) -> impl Iterator<Item = &Halt> {
+        self.halt.iter().chain(&self.more_halts)
+    }
+
+    /// The value with `halt` added. A repeated halt counts once, and can only extend the earlier one. A machine
+    /// may correct the reason that it gave for a release.
+    #[must_use]
+    pub fn halted(&self, halt: Halt) -> Self {
+        let mut halts: Vec<Halt> = self.halts().cloned().collect();
+        match halts.iter_mut().find(|earlier| earlier.is_repeated_by(&halt)) {
+            Some(earlier) if halt.outlasts(earlier) => *earlier = halt,
+            Some(earlier) if halt.release.is_some() => earlier.reason = halt.reason,
+            Some(_) => {}
+            None => halts.push(halt),
+        }
+        halts.sort_by_key(|halt| (halt.is_deliberate(), halt.expires.map(Reverse)));
+        self.with_halts(halts)
+    }
+
+    /// The value with only the halts that `keep` accepts.
+    #[must_use]
+    pub fn retain_halts(&self, keep: impl Fn(&Halt) -> bool) -> Self {
+        self.with_halts(self.halts().filter(|halt| keep(halt)).cloned().collect())
+    }
+
+    /// The value as it counts now. `halt_lasts`: by the store's clock, the longest halt with a time limit has
+    /// not expired yet.
+    #[must_use]
+    pub fn effective(&self, halt_lasts: bool) -> Self {
+        self.retain_halts(|halt| halt_lasts || halt.expires.is_none())
+    }
+
+    fn with_halts(&self, halts: Vec<Halt>) -> Self {
+        let mut halts = halts.into_iter();
+        Self { halt: halts.next(), more_halts: halts.collect(), ..self.clone() }
+    }
+}
+
+/// The halts that one `resume` by `caller` lifts. `halts` may come from several groups.
+///
+/// A machine lifts only its own halts. Any other caller lifts one deliberate halt: its own newest, or else the
+/// newest of all. Failures are lifted only if there is no deliberate halt, so a script's `halt` and `resume`
+/// leave them in place.
+pub fn lifted_by<'a>(caller: &str, halts: impl Iterator<Item = &'a Halt>) -> Vec<&'a Halt> {
+    let (mut deliberate, mut failures): (Vec<_>, Vec<_>) =
+        halts.partition(|halt| halt.is_deliberate());
+    if failures.iter().any(|halt| halt.by == caller) {
+        failures.retain(|halt| halt.by == caller);
+        return failures;
+    }
+    let newest = deliberate.iter().copied().max_by_key(|halt| (halt.by == caller, halt.since));
+    let Some(newest) = newest else { return failures };
+    deliberate.retain(|halt| halt.is_repeated_by(newest));
+    deliberate
+}
+
+/// Since when an observer has seen each halt with a time limit, by group.
+///
+/// The store ends these halts by a lease, and etcd gives a lease its full time again with each new leader. So each
+/// observer measures, on its own monotonic clock, how long it has seen one and the same halt, as it does with
+/// [holders](super::overdue). One that has just started leaves it to the others, and to the lease.
 #[derive(Clone, Debug, Default)]
-pub struct Halts(BTreeMap<String, (Halt, Mono)>);
+pub struct Halts(BTreeMap<String, Vec<(Halt, Mono)>>);
 
 impl Halts {
     /// Looks at the groups; answers the halts that are over, with their groups.
     pub fn look(&mut self, views: &Views, now: Mono) -> Vec<(String, Halt)> {
         let mut over = Vec::new();
         for (group, view) in views {
-            let Some((halt, secs)) = view.slots.halt.as_ref().and_then(lasting) else {
-                self.0.remove(group);
-                continue;
-            };
-            let known = self.0.get(group).filter(|(known, _)| known == halt);
-            let since = known.map_or(now, |(_, since)| *since);
-            self.0.insert(group.clone(), (halt.clone(), since));
-            if now.since(since).as_secs() >= secs {
-                over.push((group.clone(), halt.clone()));
+            let known = self.0.entry(group.clone()).or_default();
+            let earlier = std::mem::take(known);
+            for (halt, secs) in view.slots.halts().filter_map(lasting) {
+                let seen = earlier.iter().find(|(seen, _)| seen == halt);
+                let since = seen.map_or(now, |(_, since)| *since);
+                known.push((halt.clone(), since));
+                if now.since(since).as_secs() >= secs {
+                    over.push((group.clone(), halt.clone()));
+                }
             }
         }
         over
@@ -44,7 +124,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::semaphore::{Slots, SlotsView};
+    use crate::core::lock::semaphore::SlotsView;
 
     fn halt(secs: Option<i64>) -> Halt {
         Halt {
@@ -60,6 +140,33 @@ mod tests {
         let slots = Slots { halt, ..Slots::default() };
         let views = [("g".to_owned(), SlotsView { slots, ..SlotsView::default() })].into();
         !halts.look(&views, Mono(secs * 1000)).is_empty()
+    }
+
+    fn failure(by: &str, reason: &str) -> Halt {
+        Halt { by: by.into(), reason: reason.into(), release: Some("plan".into()), ..halt(None) }
+    }
+
+    #[test]
+    fn a_repeated_halt_counts_once_and_is_never_shortened() {
+        let timed = Slots::default().halted(halt(Some(60)));
+        assert_eq!(timed.halted(halt(Some(30))), timed);
+        for longer in [halt(Some(90)), halt(None)] {
+            assert_eq!(timed.halted(longer.clone()), Slots::default().halted(longer));
+        }
+        let failed = |reason| Slots::default().halted(failure("web-1", reason));
+        assert_eq!(
+            failed("bad release").halted(failure("web-1", "it was not")),
+            failed("it was not")
+        );
+    }
+
+    #[test]
+    fn an_observer_ends_a_halt_behind_a_failure() {
+        let slots = Slots::default().halted(halt(Some(60))).halted(failure("web-1", "bad release"));
+        let views = [("g".to_owned(), SlotsView { slots, ..SlotsView::default() })].into();
+        let mut observer = Halts::default();
+        assert_eq!(observer.look(&views, Mono(0)), []);
+        assert_eq!(observer.look(&views, Mono(60_000)), [("g".to_owned(), halt(Some(60)))]);
     }
 
     #[test]

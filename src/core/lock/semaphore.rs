@@ -36,9 +36,12 @@ pub struct Slots {
     pub max: u32,
     /// Who holds a slot now, sorted by node.
     pub holders: Vec<Holder>,
-    /// While present, nobody is admitted.
+    /// While present, nobody is admitted. Of several halts, this is the one that lasts longest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
+    /// The other [halts](super::halts). Version 0.1 ignores this field, and drops it when it writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_halts: Vec<Halt>,
 }
 
 /// One holder of a slot.
@@ -154,7 +157,7 @@ pub enum Refusal {
 
 impl Default for Slots {
     fn default() -> Self {
-        Self { schema: SCHEMA, max: 1, holders: Vec::new(), halt: None }
+        Self { schema: SCHEMA, max: 1, holders: Vec::new(), halt: None, more_halts: Vec::new() }
     }
 }
 
@@ -243,39 +246,6 @@ impl Slots {
             return Err(Refusal::BadMax);
         }
         Ok(Self { max, ..self.clone() })
-    }
-
-    /// The value halted. The first halt wins, since its reason is the one to look into; but one that
-    /// ends by itself makes room for one that does not, and a machine may correct what it has said of the
-    /// same release.
-    #[must_use]
-    pub fn halted(&self, halt: Halt) -> Self {
-        let mut next = self.clone();
-        let corrects = |first: &Halt| {
-            halt.release.is_some() && (&first.by, &first.release) == (&halt.by, &halt.release)
-        };
-        next.halt = match next.halt {
-            Some(first) if corrects(&first) && first.expires.is_none() => {
-                Some(Halt { reason: halt.reason, ..first })
-            }
-            Some(first) if first.expires.is_none() || halt.expires.is_some() => Some(first),
-            Some(_) | None => Some(halt),
-        };
-        next
-    }
-
-    /// The value without its halt.
-    #[must_use]
-    pub fn resumed(&self) -> Self {
-        Self { halt: None, ..self.clone() }
-    }
-
-    /// The value as it counts now: without a halt whose time is over. `halt_lasts` tells what the
-    /// store's clock says of a halt that ends by itself.
-    #[must_use]
-    pub fn effective(&self, halt_lasts: bool) -> Self {
-        let over = self.halt.as_ref().is_some_and(|h| h.expires.is_some()) && !halt_lasts;
-        if over { self.resumed() } else { self.clone() }
     }
 
     /// The value with this very holder (node and nonce) marked as overdue.
@@ -377,9 +347,9 @@ mod tests {
 
     #[test]
     fn a_halted_group_admits_nobody_until_it_is_resumed() {
-        let halted = Slots::default().halted(halt("bad release")).halted(halt("later"));
+        let halted = Slots::default().halted(halt("bad release"));
         assert_eq!(halted.admit(&claim("a", "n"), 0), Err(Refusal::Halted(halt("bad release"))));
-        assert!(halted.resumed().admit(&claim("a", "n"), 0).is_ok());
+        assert!(halted.retain_halts(|_| false).admit(&claim("a", "n"), 0).is_ok());
     }
 
     #[test]
@@ -405,22 +375,6 @@ mod tests {
             both.with_overdue("b", "n").admit(&claim("c", "n"), 1),
             Err(Refusal::Full { max: 1 })
         );
-    }
-
-    #[test]
-    fn a_halt_that_ends_by_itself_counts_as_long_as_the_store_says() {
-        let expires = Some(Timestamp::UNIX_EPOCH);
-        let of_web = |reason| Halt { release: Some("plan".to_owned()), ..halt(reason) };
-        let corrected = Slots::default().halted(of_web("bad release")).halted(of_web("it was not"));
-        assert_eq!(corrected.halt, Some(of_web("it was not")));
-        assert_eq!(corrected.halted(halt("later")), corrected, "about nothing, or another release");
-        let timed = Slots::default().halted(Halt { expires, ..halt("x") });
-        assert_eq!(timed.effective(true), timed);
-        assert_eq!(timed.effective(false), Slots::default());
-        let lasting = Slots::default().halted(halt("x"));
-        assert_eq!(lasting.effective(false), lasting);
-        assert_eq!(timed.halted(halt("bad release")).halt, Some(halt("bad release")));
-        assert_eq!(timed.halted(Halt { expires, ..halt("later") }), timed);
     }
 
     #[test]
@@ -460,7 +414,7 @@ mod tests {
             Op::Without(n) => Ok(slots.without(&n.to_string())),
             Op::Max(max) => slots.with_max(*max),
             Op::Halt => Ok(slots.halted(halt("x"))),
-            Op::Resume => Ok(slots.resumed()),
+            Op::Resume => Ok(slots.retain_halts(|_| false)),
         }
     }
 

@@ -1,6 +1,6 @@
 """An update whose service does not stay up stops at the first node: told to stay, that node keeps its slot,
 the group is halted with the reason, and the others never apply it. Mended by an admin, the node gives its
-slot back by itself; after `resume` the others go on.
+slot back by itself; after `resume` the others go on. A script's `halt` and `resume` do not lift the failure's halt.
 """
 
 from lab.fleet import Lab, each, on
@@ -22,6 +22,11 @@ def scenario(lab: Lab) -> None:
         first = next(node for node in nodes if node.name == halt["by"])
         others = [node for node in nodes if node is not first]
         assert "lab-app" in halt["reason"], halt
+
+        others[0].rebootctl("halt", "--reason", "deploy")
+        said = others[0].rebootctl("resume").stdout
+        assert lab.etcd.slots().get("halt") == halt, (said, lab.etcd.slots())
+        assert "lifted the halt by an admin" in said and f"still halted by {first.name}" in said, said
 
         seen = {node.name: lab.checks(node) for node in others}
         always(

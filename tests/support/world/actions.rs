@@ -77,11 +77,12 @@ impl World {
             Action::Lock(n) => return Ok(self.lock(setup, n)),
             Action::Halt => {
                 let halted = self.slots.halt.is_some();
-                self.slots = self.slots.halted(normal::halt());
+                self.slots.halt.get_or_insert_with(normal::halt);
                 return Ok(!halted);
             }
             Action::Resume => {
                 self.interfered |= self.slots.halt.is_some();
+                self.slots.more_halts.clear();
                 return Ok(self.slots.halt.take().is_some());
             }
             Action::SetMax(max) => {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use etcd_client::{Compare, CompareOp};
 
-use super::{keys::Keys, value::Seen};
+use super::{halt_leases::HaltLeases, keys::Keys, value::Seen};
 use crate::core::lock::semaphore::Slots;
 
 /// The values this process wrote last when it took slots, by group, with their revisions. Only a
@@ -40,6 +40,7 @@ impl Admitted {
         Some(Seen {
             revision: groups.values().map(|(_, revision)| *revision).max()?,
             also: groups.keys().map(held).collect(),
+            halt_leases: HaltLeases::default(),
             groups,
         })
     }

@@ -5,10 +5,10 @@ use std::{sync::PoisonError, time::Duration};
 use etcd_client::{Compare, CompareOp, GetOptions, ResponseHeader, Txn, TxnOp};
 
 use super::{
-    Changed, DOUBTS, EtcdStore, ROUNDS,
+    Changed, DOUBTS, EtcdStore, ROUNDS, Timer,
     backoff::Backoff,
     client::Call,
-    keys::Keys,
+    halt_leases::HaltLeases,
     line,
     look::{self, as_get, semaphore},
     value::{Seen, encode},
@@ -40,7 +40,7 @@ impl EtcdStore {
         for _ in 0..ROUNDS {
             let Some(seen) = self.holding(group, node, nonce).await? else { return Ok(held) };
             held = true;
-            match self.try_change(&seen, give_back, Some((Keys::settle, settle))).await {
+            match self.try_change(&seen, give_back, Some(Timer::Settle(settle))).await {
                 Ok(Changed::Yes) => return Ok(true),
                 Ok(Changed::Nothing | Changed::Lost) => backoff.pause().await,
                 Err(StoreError::Unreachable { .. }) if doubts < DOUBTS => doubts += 1,
@@ -74,7 +74,12 @@ impl EtcdStore {
             let held = read.0.held_by(node, nonce);
             let revision = answer.header().map_or(0, ResponseHeader::revision);
             let groups = [(group.to_owned(), read)].into();
-            return Ok(held.then_some(Seen { revision, groups, also: Vec::new() }));
+            return Ok(held.then_some(Seen {
+                revision,
+                groups,
+                halt_leases: HaltLeases::default(),
+                also: Vec::new(),
+            }));
         }
         Err(StoreError::Unreachable { what: format!("the ticket of {node} never rests") })
     }

@@ -47,7 +47,8 @@ impl Keys {
         self.in_group(group, "settle")
     }
 
-    /// Present while a halt lasts that ends by itself; its lease is the clock.
+    /// Present while the longest halt with a time limit lasts; its lease is the clock. Also the prefix of the keys
+    /// of shorter halts.
     pub(super) fn halt(&self, group: &str) -> String {
         self.in_group(group, "halt")
     }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use self::{
     backoff::Backoff,
     client::{Call, Pool},
     failure::{Failure, Kind},
+    halt_leases::HaltLeases,
     keys::Keys,
     ledger::Ledger,
     look::{as_get, semaphore},
@@ -47,6 +48,7 @@ mod failure;
 pub mod feed;
 mod fleet;
 pub mod foreign;
+mod halt_leases;
 mod hear;
 mod in_doubt;
 mod keys;
@@ -111,8 +113,12 @@ enum Changed {
     Lost,
 }
 
-/// A key of a group.
-type Key = fn(&Keys, &str) -> String;
+/// A time that a change starts, measured by a lease.
+#[derive(Clone, Copy)]
+enum Timer {
+    Settle(Duration),
+    Halt(Duration),
+}
 
 /// What an edit makes of a semaphore: the new value, and what the history says of it.
 type Edited = (Slots, Entry);
@@ -241,7 +247,7 @@ impl EtcdStore {
                 (slots.without(node), Entry::own(What::Unlocked, holder, clock::wall()))
             }))
         };
-        let timed = Some((Keys::settle as Key, settle));
+        let timed = Some(Timer::Settle(settle));
         if let Some(seen) = self.admitted.take(&self.keys, groups, node, nonce) {
             // Often nothing has changed since. Whatever came of it, the next read tells.
             let tried = self.try_change(&seen, remove, timed).await;
@@ -271,7 +277,7 @@ impl EtcdStore {
                 [
                     TxnOp::get(self.keys.slots(group), Some(then.clone())),
                     TxnOp::get(self.keys.settle(group), Some(then.clone())),
-                    TxnOp::get(self.keys.halt(group), Some(then.clone())),
+                    HaltLeases::read(&self.keys, group, then.clone()),
                     TxnOp::get(self.keys.queue(group), Some(in_order.clone())),
                 ]
             })
@@ -289,8 +295,10 @@ impl EtcdStore {
         each.map(|(group, gets)| {
             let (slots, _) = semaphore(&self.keys.slots(group), gets[0])?;
             let ticket = |kv| line::ticket(&self.keys, group, kv);
+            let mut halt_leases = HaltLeases::default();
+            halt_leases.add(gets[2]);
             let view = SlotsView {
-                slots: slots.effective(!gets[2].kvs().is_empty()),
+                slots: halt_leases.unexpired(&self.keys, group, &slots),
                 queue: gets[3].kvs().iter().map(ticket).collect(),
                 settling: !gets[1].kvs().is_empty(),
             };
@@ -328,11 +336,12 @@ impl EtcdStore {
         change: &Change,
     ) -> Result<SlotsView, StoreError> {
         let groups = [group.to_owned()];
+        let first = OnceLock::new();
         let edit = |slots: &Slots| {
-            let next = change.apply(slots)?;
+            let next = change.reapply(first.get_or_init(|| slots.clone()), slots)?;
             Ok((next != *slots).then(|| (next, change.entry(slots, clock::wall()))))
         };
-        let timed = change.halts_for().map(|secs| (Keys::halt as Key, Duration::from_secs(secs)));
+        let timed = change.halts_for().map(|secs| Timer::Halt(Duration::from_secs(secs)));
         self.change(&groups, edit, timed).await?;
         self.view(&groups).await?.remove(group).ok_or_else(|| look::incomplete(group))
     }
@@ -346,14 +355,14 @@ impl EtcdStore {
     }
 
     /// Makes `edit` to the semaphores of `groups`, in one transaction; no write when it changes
-    /// none. With `timed`, that key of each changed group is put along, under a lease of that length.
+    /// none. `timed` starts in each changed group.
     /// Races are run again, and after an unknown outcome the values are read back: every edit made
     /// here may be made twice.
     async fn change(
         &self,
         groups: &[String],
         edit: impl Fn(&Slots) -> Result<Option<Edited>, Refusal>,
-        timed: Option<(Key, Duration)>,
+        timed: Option<Timer>,
     ) -> Result<(), StoreError> {
         let mut backoff = Backoff::conflict();
         let mut doubts = 0;
@@ -374,7 +383,7 @@ impl EtcdStore {
         &self,
         seen: &Seen,
         edit: impl Fn(&Slots) -> Result<Option<Edited>, Refusal>,
-        timed: Option<(Key, Duration)>,
+        timed: Option<Timer>,
     ) -> Result<Changed, StoreError> {
         let mut edits = BTreeMap::new();
         for (group, (slots, _)) in &seen.groups {
@@ -399,19 +408,26 @@ impl EtcdStore {
     async fn seen(&self, groups: &[String]) -> Result<Seen, StoreError> {
         let reads: Vec<_> = groups
             .iter()
-            .flat_map(|group| [self.keys.slots(group), self.keys.halt(group)])
-            .map(|key| TxnOp::get(key, None))
+            .flat_map(|group| {
+                [
+                    TxnOp::get(self.keys.slots(group), None),
+                    HaltLeases::read(&self.keys, group, GetOptions::new()),
+                ]
+            })
             .collect();
         let answer = self.pool.txn(Call::Read, Txn::new().and_then(reads)).await?;
         let answers = answer.op_responses();
         let gets: Vec<_> = answers.iter().filter_map(as_get).collect();
+        let mut halt_leases = HaltLeases::default();
         let read = groups.iter().zip(gets.chunks_exact(2)).map(|(group, gets)| {
             let (slots, revision) = semaphore(&self.keys.slots(group), gets[0])?;
-            Ok((group.clone(), (slots.effective(!gets[1].kvs().is_empty()), revision)))
+            halt_leases.add(gets[1]);
+            Ok((group.clone(), (halt_leases.unexpired(&self.keys, group, &slots), revision)))
         });
         Ok(Seen {
             revision: answer.header().map_or(0, etcd_client::ResponseHeader::revision),
             groups: read.collect::<Result<_, StoreError>>()?,
+            halt_leases,
             also: Vec::new(),
         })
     }
@@ -421,9 +437,18 @@ impl EtcdStore {
         &self,
         seen: &Seen,
         edits: &BTreeMap<String, Edited>,
-        timed: Option<(Key, Duration)>,
+        timed: Option<Timer>,
     ) -> Result<TxnResponse, Failure> {
         let history = self.ledger.lease(&self.pool).await?;
+        let (settle, halt) = match timed {
+            Some(Timer::Settle(lasts)) if !lasts.is_zero() => {
+                (Some(self.pool.grant(lasts).await?), None)
+            }
+            Some(Timer::Halt(lasts)) if !lasts.is_zero() => {
+                (None, Some(self.pool.grant(lasts).await?))
+            }
+            Some(_) | None => (None, None),
+        };
         let (mut unchanged, mut ops) = (seen.also.clone(), Vec::new());
         for (group, (next, entry)) in edits {
             let Some((slots, revision)) = seen.groups.get(group) else { continue };
@@ -437,11 +462,10 @@ impl EtcdStore {
             ops.extend(
                 new.map(|h| TxnOp::put(self.keys.holder(group, &h.node), h.nonce.as_str(), None)),
             );
-        }
-        if let Some((key, lasts)) = timed.filter(|(_, lasts)| !lasts.is_zero()) {
-            let lease = PutOptions::new().with_lease(self.pool.grant(lasts).await?);
-            let keys = edits.keys().map(|group| key(&self.keys, group));
-            ops.extend(keys.map(|key| TxnOp::put(key, "", Some(lease.clone()))));
+            ops.extend(seen.halt_leases.writes(&self.keys, group, (slots, next), halt));
+            ops.extend(settle.map(|lease| {
+                TxnOp::put(self.keys.settle(group), "", Some(PutOptions::new().with_lease(lease)))
+            }));
         }
         self.pool.txn(Call::Write, Txn::new().when(unchanged).and_then(ops)).await
     }

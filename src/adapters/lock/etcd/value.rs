@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use etcd_client::Compare;
 
-use super::failure::{Failure, Kind};
+use super::{
+    failure::{Failure, Kind},
+    halt_leases::HaltLeases,
+};
 use crate::core::lock::semaphore::Slots;
 
 /// The semaphores of some groups, as they count, at one revision.
@@ -13,6 +16,8 @@ pub(super) struct Seen {
     pub(super) revision: i64,
     /// With the revision of each one's last change.
     pub(super) groups: BTreeMap<String, (Slots, i64)>,
+    /// The leases of their halts; empty if the change cannot affect a halt.
+    pub(super) halt_leases: HaltLeases,
     /// What else must still be so when they are changed.
     pub(super) also: Vec<Compare>,
 }

@@ -408,6 +408,5 @@ fn give_back(content: &mut Content, groups: &[String], node: &str, nonce: &str) 
 
 /// A semaphore as it counts now. The machine's own wall clock times its halts: no other is concerned.
 fn effective(slots: &Slots) -> Slots {
-    let expires = slots.halt.as_ref().and_then(|halt| halt.expires);
-    slots.effective(expires.is_none_or(|at| clock::wall() < at))
+    slots.retain_halts(|halt| halt.expires.is_none_or(|at| clock::wall() < at))
 }

@@ -12,10 +12,11 @@ use super::message::Message;
 use crate::core::{
     cycle::state::IN_SERVICE,
     fleet::{
-        attention::{Kind, Trouble, is_deliberate, troubles},
+        attention::{Kind, Trouble, troubles},
         overview::Fleet,
         text,
     },
+    lock::semaphore::Halt,
 };
 
 /// What has been reported and is not over.
@@ -104,7 +105,7 @@ pub fn alarm(fleet: &Fleet, now: Timestamp, unchecked_after: Option<Duration>) -
     let urgent =
         troubles(fleet, now, unchecked_after).into_iter().filter(|trouble| match trouble.kind {
             Kind::NotBack | Kind::Unchecked => true,
-            Kind::Halted => !halt(trouble.id).is_some_and(is_deliberate),
+            Kind::Halted => !halt(trouble.id).is_some_and(Halt::is_deliberate),
             Kind::Security | Kind::Stuck | Kind::NotHeard => false,
         });
     let lines = urgent
