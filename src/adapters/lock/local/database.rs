@@ -1,11 +1,15 @@
 //! The semaphores of a fleet in an embedded database: one durable transaction a change, of only what
 //! changed.
 
-use std::io;
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{
+    ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+    backends::InMemoryBackend,
+};
 use serde::Serialize;
 
 use super::file::{Content, Group};
@@ -129,9 +133,47 @@ fn open(path: &Path) -> Result<(redb::Database, Content), StoreError> {
         };
         StoreError::Unusable { what }
     };
-    let redb = redb::Database::create(path).map_err(|error| unusable(error.into()))?;
+    let file = open_locked(path).map_err(unusable)?;
+    verify(&file).map_err(unusable)?;
+    let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
     let content = stored(&redb).map_err(unusable)?.into_content(&place)?;
     Ok((redb, content))
+}
+
+fn open_locked(path: &Path) -> Result<File, redb::Error> {
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(redb::Error::DatabaseAlreadyOpen),
+        // redb locks it again, and decides about other errors.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+    }
+}
+
+/// Checks that the last commit is whole. Works on a copy in memory, because redb writes to a file that it opens.
+///
+/// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
+/// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
+fn verify(mut file: &File) -> Result<(), redb::Error> {
+    /// The progress that redb reports only when it is about to discard the last commit.
+    const DISCARDING: std::ops::Range<f64> = 0.25..0.35;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    let copy = InMemoryBackend::new();
+    copy.set_len(bytes.len() as u64)?;
+    copy.write(0, &bytes)?;
+    let opened = redb::Builder::new()
+        .set_repair_callback(|repair| {
+            if DISCARDING.contains(&repair.progress()) {
+                repair.abort();
+            }
+        })
+        .create_with_backend(copy);
+    match opened {
+        Err(redb::DatabaseError::RepairAborted) => {
+            Err(redb::Error::Corrupted("the last commit is incomplete".to_owned()))
+        }
+        opened => Ok(opened?.check_integrity().map(drop)?),
+    }
 }
 
 fn is_damage(error: &redb::Error) -> bool {
@@ -154,7 +196,9 @@ pub(super) fn damaged(path: &Path) -> String {
 }
 
 fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(), redb::Error> {
-    let transaction = redb.begin_write()?;
+    let mut transaction = redb.begin_write()?;
+    // A power cut cannot leave half of a two-phase commit, so `verify` may take an incomplete one for damage.
+    transaction.set_two_phase_commit(true);
     {
         let mut groups = transaction.open_table(GROUPS)?;
         for (name, group) in &after.groups {
