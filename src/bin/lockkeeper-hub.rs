@@ -160,7 +160,7 @@ async fn reload(
             Ok((viewers, secrets)) => {
                 publish_viewers.send_replace(Arc::new(viewers));
                 publish.send_replace(Arc::new(secrets));
-                info!("certificates and tokens were read again; new connections see them");
+                info!("certificates and tokens were read again");
             }
             Err(error) => error!("not reloaded, the old secrets stay in force: {error:#}"),
         }

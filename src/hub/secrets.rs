@@ -59,8 +59,8 @@ pub struct Secrets {
     tokens: Option<Vec<String>>,
     /// How connections are secured, if they are.
     pub(super) tls: Option<TlsAcceptor>,
-    /// Clients must have a certificate.
-    certified: bool,
+    /// The authorities of which clients must have a certificate; empty if they need none.
+    client_cas: Vec<CertificateDer<'static>>,
 }
 
 impl std::fmt::Debug for Secrets {
@@ -78,8 +78,9 @@ impl Secrets {
     pub fn load(hub: &Hub) -> Result<Self, SecretsError> {
         let tokens = hub.token_file.as_deref().map(tokens).transpose()?;
         let tls = hub.tls.as_ref().map(tls).transpose()?;
-        let certified = hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
-        Ok(Self { tokens, tls, certified })
+        let ca_file = hub.tls.as_ref().and_then(|tls| tls.client_ca_file.as_deref());
+        let client_cas = ca_file.map(certificates).transpose()?.unwrap_or_default();
+        Ok(Self { tokens, tls, client_cas })
     }
 
     /// Those of the page, beside those of the `lock`. Nothing that admits a viewer may also take a slot, so
@@ -99,12 +100,19 @@ impl Secrets {
         }
         let tls =
             hub.tls.clone().map(|files| tls(&Tls { client_ca_file: None, ..files })).transpose()?;
-        Ok(Self { tokens, tls, certified: false })
+        Ok(Self { tokens, tls, client_cas: Vec::new() })
     }
 
     /// Whether clients have to prove themselves.
     pub(super) fn knows_clients(&self) -> bool {
-        self.tokens.is_some() || self.certified
+        self.tokens.is_some() || !self.client_cas.is_empty()
+    }
+
+    /// Whether a connection that was accepted under `earlier` secrets would still pass the TLS handshake.
+    pub(super) fn trusts_handshake_of(&self, earlier: &Self) -> bool {
+        let same_cas = !earlier.client_cas.is_empty()
+            && earlier.client_cas.iter().all(|ca| self.client_cas.contains(ca));
+        self.tls.is_some() == earlier.tls.is_some() && (self.client_cas.is_empty() || same_cas)
     }
 
     /// As [`Self::admit`], or with the token as the password of HTTP Basic, which is all that a browser can send.
@@ -214,7 +222,7 @@ mod tests {
 
     fn with(tokens: &[&str]) -> Secrets {
         Secrets {
-            certified: false,
+            client_cas: Vec::new(),
             tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
             tls: None,
         }
@@ -238,7 +246,7 @@ mod tests {
             assert!(!secrets.admit(Some(bad.as_bytes())), "{bad}");
         }
         assert!(!secrets.admit(None));
-        assert!(Secrets { certified: false, tokens: None, tls: None }.admit(None));
+        assert!(Secrets { client_cas: Vec::new(), tokens: None, tls: None }.admit(None));
     }
 
     #[test]

@@ -75,7 +75,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens at `address`. `secrets` may change; new connections see the newest.
+    /// Listens at `address`. `secrets` may change; each request is checked against the newest.
     pub async fn bind(
         address: SocketAddr,
         site: impl Into<Site>,
@@ -128,17 +128,20 @@ impl Server {
     fn welcome(&self, stream: TcpStream, place: OwnedSemaphorePermit, graceful: &GracefulShutdown) {
         // A hand-off is one small packet each way: do not wait for more.
         let _ = stream.set_nodelay(true);
-        let (site, secrets) = (self.site.clone(), Arc::clone(&self.secrets.borrow()));
+        let (site, secrets) = (self.site.clone(), self.secrets.clone());
+        let at_accept = Arc::clone(&secrets.borrow());
         let (patience, watcher) = (self.limits.patience, graceful.watcher());
         // Boxed: a task is an aligned allocation, which glibc reuses badly. Large ones leave a hole beside each
         // record that the hub keeps.
         tokio::spawn(Box::pin(async move {
             let _place = place;
-            let Some(tls) = secrets.tls.clone() else {
-                return converse(stream, site, secrets, patience, watcher).await;
+            let Some(tls) = at_accept.tls.clone() else {
+                return converse(stream, site, at_accept, secrets, patience, watcher).await;
             };
             match timeout(patience, tls.accept(stream)).await {
-                Ok(Ok(stream)) => converse(stream, site, secrets, patience, watcher).await,
+                Ok(Ok(stream)) => {
+                    converse(stream, site, at_accept, secrets, patience, watcher).await;
+                }
                 Ok(Err(error)) => debug!("no TLS: {error}"),
                 Err(_) => debug!("no TLS within {patience:?}"),
             }
@@ -149,16 +152,22 @@ impl Server {
 async fn converse<S>(
     stream: S,
     site: Site,
-    secrets: Arc<Secrets>,
+    at_accept: Arc<Secrets>,
+    secrets: watch::Receiver<Arc<Secrets>>,
     patience: Duration,
     watcher: hyper_util::server::graceful::Watcher,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |request| {
-        let (site, secrets) = (site.clone(), Arc::clone(&secrets));
+        let (site, secrets) = (site.clone(), Arc::clone(&secrets.borrow()));
+        let trusted = secrets.trusts_handshake_of(&at_accept);
         async move {
-            Ok::<_, std::convert::Infallible>(match site {
+            if !trusted {
+                // An error closes the connection, and the client has to shake hands again.
+                return Err(io::Error::other("the TLS settings have changed"));
+            }
+            Ok(match site {
                 Site::Lock(handler) => {
                     Box::pin(http::serve(handler, secrets, patience, request)).await
                 }

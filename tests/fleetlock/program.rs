@@ -22,7 +22,18 @@ impl Drop for Running {
     }
 }
 
+impl Running {
+    pub fn reload(&self) {
+        kill_process(Pid::from_child(&self.0), Signal::HUP).unwrap();
+    }
+}
+
 pub fn start(config: &Path) -> Running {
+    try_start(config).unwrap()
+}
+
+/// The hub, or its log if it exits instead of serving.
+fn try_start(config: &Path) -> Result<Running, String> {
     // A file that may not grow is an error here, and no signal that ends the program.
     let mut child = Command::new("/bin/sh")
         .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", PROGRAM])
@@ -33,15 +44,17 @@ pub fn start(config: &Path) -> Running {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let mut page = String::new();
+    let (mut page, mut log) = (String::new(), String::new());
     let url = lines.find_map(|line| {
         let line = line.unwrap();
+        log.extend([&line, "\n"]);
         page.extend(line.split_once("serving the page at ").map(|(_, at)| format!("http://{at}")));
         line.split_once("serving FleetLock at ").map(|(_, at)| format!("http://{at}"))
     });
     // Somebody has to read on, or the program would wait.
     std::thread::spawn(move || lines.for_each(drop));
-    Running(child, url.expect("it serves"), page)
+    let hub = Running(child, url.unwrap_or_default(), page);
+    if hub.1.is_empty() { Err(log) } else { Ok(hub) }
 }
 
 pub fn config(dir: &Path, more: &str) -> std::path::PathBuf {
@@ -125,6 +138,69 @@ async fn a_damaged_store_is_named_with_what_to_do() {
         assert!(!output.status.success());
         let sentence = format!("cannot open {}: it is damaged. Put back a copy", file.display());
         assert!(said.contains(&sentence), "{said}");
+        assert!(std::fs::read(&file).unwrap() == damaged, "the file was changed");
+    }
+}
+
+/// Rewrites the store's last commit in one phase, as version 0.1 commits. Returns the file as a crash leaves it.
+fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
+    use redb::ReadableTable as _;
+    let groups = redb::TableDefinition::<&str, &[u8]>::new("groups");
+    let database = redb::Database::open(file).unwrap();
+    let write = database.begin_write().unwrap();
+    let group = write.open_table(groups).unwrap().get("g").unwrap().unwrap().value().to_vec();
+    write.delete_table(groups).unwrap();
+    write.commit().unwrap();
+    let write = database.begin_write().unwrap();
+    write.open_table(groups).unwrap().insert("g", group.as_slice()).unwrap();
+    write.commit().unwrap();
+    std::fs::read(file).unwrap()
+}
+
+/// Whether the hub starts. If it does not, it must have named the damage.
+fn starts(config: &Path) -> Option<Running> {
+    try_start(config)
+        .inspect_err(|log| assert!(log.contains("it is damaged. Put back a copy"), "{log}"))
+        .ok()
+}
+
+#[tokio::test]
+async fn a_store_with_a_zeroed_page_is_refused_untouched_or_still_knows_its_holder() {
+    const PAGE: usize = 4096;
+    let dir = tempfile::tempdir().unwrap();
+    let (config, file) = (config(dir.path(), ""), dir.path().join("slots.redb"));
+    let mut hub = start(&config);
+    assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
+    let crashed = std::fs::read(&file).unwrap();
+    kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
+    assert!(hub.0.wait().unwrap().success());
+    let stopped = std::fs::read(&file).unwrap();
+    for (state, whole) in
+        [("crashed", crashed), ("stopped", stopped), ("0.1", crashed_in_version_0_1(&file))]
+    {
+        std::fs::write(&file, &whole).unwrap();
+        assert_eq!(lock(&start(&config).1, "b", "g").await.status, 423, "{state}");
+        // Only the pages of our tables: most of the file is unused.
+        let has = |page: &[u8], word: &[u8]| page.windows(word.len()).any(|found| found == word);
+        let of_tables = |(_, page): &(usize, &[u8])| has(page, b"groups") || has(page, b"holders");
+        let mut refused = 0;
+        for (number, _) in whole.chunks(PAGE).enumerate().filter(of_tables) {
+            for start in [0, 64] {
+                let mut damaged = whole.clone();
+                damaged[number * PAGE + start..(number + 1) * PAGE].fill(0);
+                std::fs::write(&file, &damaged).unwrap();
+                if let Some(hub) = starts(&config) {
+                    assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "{state}, page {number}");
+                } else {
+                    assert!(
+                        std::fs::read(&file).unwrap() == damaged,
+                        "{state}, page {number}: changed"
+                    );
+                    refused += 1;
+                }
+            }
+        }
+        assert!(refused > 0, "{state}");
     }
 }
 
@@ -145,23 +221,34 @@ async fn a_reload_takes_new_tokens_and_keeps_the_old_ones_when_the_file_is_bad()
     std::fs::write(&tokens, "the-first-token-1\n").unwrap();
     let config = config(dir.path(), &format!("[auth]\ntoken_file = \"{}\"", tokens.display()));
     let hub = start(&config);
-    let admits = async |token: &str| {
+    let with = |token: &str| {
         let head = format!("{HEADER}Authorization: Bearer {token}\r\n");
-        let text = request("POST", "/v1/steady-state", &head, &body("a", "g"));
-        crate::wire::once(&hub.1, &text).await.status == 200
+        request("POST", "/v1/steady-state", &head, &body("a", "g"))
     };
+    let admits = async |token: &str| once(&hub.1, &with(token)).await.status == 200;
+    let mut kept = connect(&hub.1).await;
+    assert_eq!(ask(&mut kept, &with("the-first-token-1")).await.status, 200);
     assert!(admits("the-first-token-1").await);
-    let reload = || kill_process(Pid::from_child(&hub.0), Signal::HUP).unwrap();
     std::fs::write(&tokens, "short\n").unwrap();
-    reload();
+    hub.reload();
     assert!(admits("the-first-token-1").await);
     std::fs::write(&tokens, "the-second-token-2\n").unwrap();
-    reload();
+    hub.reload();
     eventually("the new token is known", || async {
         admits("the-second-token-2").await.then_some(())
     })
     .await;
     assert!(!admits("the-first-token-1").await);
+    assert_eq!(
+        ask(&mut kept, &with("the-second-token-2")).await.status,
+        200,
+        "on an open connection"
+    );
+    assert_eq!(
+        ask(&mut kept, &with("the-first-token-1")).await.status,
+        401,
+        "on an open connection"
+    );
 }
 
 #[test]

@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 use crate::{
     hub::{RULES, reach, serve_as},
+    program,
+    wait::eventually,
     wire::{HEADER, body, lock, once, request},
 };
 
@@ -149,6 +151,29 @@ async fn with_a_client_authority_only_its_clients_are_served() {
     }
     let mixed = Some((ours.client.0.clone(), other.client.1.clone()));
     assert!(release(&with(mixed)).await.is_err(), "a key of another certificate");
+}
+
+#[tokio::test]
+async fn a_client_authority_that_is_removed_loses_its_open_connections() {
+    let safe = Safe::new();
+    let (ours, other) = (safe.authority("ours"), safe.authority("other"));
+    let clients = safe.put("clients", &std::fs::read_to_string(&ours.ca_file).unwrap());
+    let [cert, key, ca] = [&ours.server.0, &ours.server.1, &clients].map(|path| path.display());
+    let tls =
+        format!("[tls]\ncert_file = \"{cert}\"\nkey_file = \"{key}\"\nclient_ca_file = \"{ca}\"");
+    let hub = program::start(&program::config(safe.0.path(), &tls));
+    let client_of = |authority: &Authority| Server {
+        ca_file: Some(ours.ca_file.clone()),
+        identity: Some(authority.client.clone()),
+        ..reach(&hub.1.replace("http", "https"))
+    };
+    let connected = SlotStore::FleetLock(FleetLockStore::new(&client_of(&ours)));
+    let groups = ["g".to_owned()];
+    connected.view(&groups).await.unwrap();
+    std::fs::copy(&other.ca_file, &clients).unwrap();
+    hub.reload();
+    eventually("the hub has reloaded", || async { release(&client_of(&other)).await.ok() }).await;
+    connected.view(&groups).await.unwrap_err();
 }
 
 #[tokio::test]
