@@ -21,7 +21,7 @@ async fn main() -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("rebootctl: {}", cli::times::local(&error.to_string()));
+            eprintln!("rebootctl: {}", cli::for_people(&error.to_string()));
             ExitCode::from(error.exit_code())
         }
     }

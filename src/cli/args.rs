@@ -151,7 +151,7 @@ pub enum Command {
     SendNeedReboot,
     /// Take a slot of the reboot lock by hand, for this node or another.
     Lock {
-        /// Node id (default: this node).
+        /// Node: its id or the beginning of it, its host name, or its machine id (default: this node).
         id: Option<String>,
         /// Why; shown to everyone who waits.
         #[arg(long, default_value = "locked by an admin")]

@@ -10,7 +10,10 @@
 //! | 5 | the lock store cannot be reached, or is not one |
 //! | 6 | `doctor` found trouble |
 
-use crate::{adapters::lock::StoreError, dbus::error::reply, observe::logging::chain};
+use crate::{
+    adapters::lock::StoreError, core::fleet::text::one_line, dbus::error::reply,
+    observe::logging::chain,
+};
 
 /// Exit code of a `doctor` that found trouble.
 pub const TROUBLE: u8 = 6;
@@ -28,7 +31,7 @@ pub enum CliError {
     #[error("the agent cannot be reached: {0}; is it running? (systemctl status lockkeeperd)")]
     Agent(String),
     /// The lock store cannot be used.
-    #[error("{0}")]
+    #[error("{}", one_line(.0))]
     Store(String),
     /// The answer could not be written.
     #[error("cannot write the answer: {0}")]
@@ -39,12 +42,21 @@ impl CliError {
     /// The same failure, with what else is to be said of it.
     #[must_use]
     pub fn but(self, also: &str) -> Self {
-        let with = |text: String| format!("{text} ({also})");
+        self.map_text(|text| format!("{text} ({also})"))
+    }
+
+    /// The same failure on one line, for a message that quotes the lock store.
+    #[must_use]
+    pub fn on_one_line(self) -> Self {
+        self.map_text(one_line)
+    }
+
+    fn map_text(self, map: impl Fn(&str) -> String) -> Self {
         match self {
-            Self::Failed(text) => Self::Failed(with(text)),
-            Self::Config(text) => Self::Config(with(text)),
-            Self::Agent(text) => Self::Agent(with(text)),
-            Self::Store(text) => Self::Store(with(text)),
+            Self::Failed(text) => Self::Failed(map(&text)),
+            Self::Config(text) => Self::Config(map(&text)),
+            Self::Agent(text) => Self::Agent(map(&text)),
+            Self::Store(text) => Self::Store(map(&text)),
             Self::Output(error) => Self::Output(error),
         }
     }
@@ -70,7 +82,7 @@ impl CliError {
 impl From<StoreError> for CliError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Refused(_) => Self::Failed(chain(&error)),
+            StoreError::Refused(_) => Self::Failed(one_line(&chain(&error))),
             StoreError::Unreachable { .. } | StoreError::Unusable { .. } => {
                 Self::Store(chain(&error))
             }

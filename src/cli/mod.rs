@@ -17,6 +17,7 @@ pub mod windows;
 
 pub use args::Args;
 pub use error::CliError;
+pub use output::for_people;
 
 /// Runs one command and returns the exit code (see [`error`] for the codes of failures).
 ///

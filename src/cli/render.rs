@@ -23,7 +23,7 @@ pub fn locksmith(lock: &LockDoc) -> String {
     if !lock.holders.is_empty() {
         text.push_str("\nMACHINE ID\n");
         for holder in &lock.holders {
-            text.push_str(&holder.node);
+            text.push_str(&one_line(&holder.node));
             text.push('\n');
         }
     }
@@ -59,7 +59,7 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
     }
     if !lock.queue.is_empty() {
         let names: Vec<&str> = lock.queue.iter().map(|ticket| ticket.name.as_str()).collect();
-        let _ = write!(text, "\nQueue: {}\n", names.join(", "));
+        let _ = write!(text, "\nQueue: {}\n", one_line(&names.join(", ")));
     }
     for halt in lock.halts() {
         let _ = write!(
@@ -77,7 +77,7 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         let _ = write!(
             text,
             "\nThe lock store cannot be reached{since}: {}\n  above is what was last seen: {seen}\n",
-            error.text
+            one_line(&error.text)
         );
     }
     text
@@ -89,7 +89,7 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
 pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
     let of = |one: &LockDoc| {
         let group = if locks.len() > 1 || !target.is_empty() {
-            format!(" --group {}", one.group)
+            format!(" --group {}", one_line(&one.group))
         } else {
             String::new()
         };
@@ -100,7 +100,7 @@ pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
         [one] => of(one),
         several => several
             .iter()
-            .map(|one| format!("Group: {}\n{}", one.group, of(one)))
+            .map(|one| format!("Group: {}\n{}", one_line(&one.group), of(one)))
             .collect::<Vec<_>>()
             .join("\n"),
     }
@@ -304,18 +304,19 @@ pub fn doctor(findings: &[Finding]) -> String {
             Severity::Note => "note   ",
             Severity::Ok => "ok     ",
         };
-        let _ = writeln!(text, "{word}  {code}: {said}");
+        let _ = writeln!(text, "{word}  {code}: {}", one_line(said));
         for command in commands {
-            let _ = writeln!(text, "           {command}");
+            let _ = writeln!(text, "           {}", one_line(command));
         }
     }
     text
 }
 
 pub(super) fn line(verdict: &Verdict, now: Timestamp) -> String {
+    let text = one_line(&verdict.text);
     match verdict.since {
-        Some(at) => format!("{} (since {})", verdict.text, ago(at, now)),
-        None => verdict.text.clone(),
+        Some(at) => format!("{text} (since {})", ago(at, now)),
+        None => text,
     }
 }
 
@@ -337,11 +338,12 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
     }
 }
 
-/// Left-aligned columns, two spaces apart, no trailing blanks.
+/// Left-aligned columns, two spaces apart, no trailing blanks. Each row stays on one line.
 pub(super) fn table<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
+    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
     let rows: Vec<[String; N]> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);

@@ -11,7 +11,7 @@ use crate::{
     adapters::clock,
     cli::{
         error::CliError,
-        output::{print, print_json},
+        output::{print, print_json, write},
         plans, render,
     },
     config,
@@ -170,7 +170,7 @@ pub async fn watch() -> Result<u8, CliError> {
         };
         if line != shown {
             let (start, end) = if terminal { (CLEAR, "") } else { ("", "\n") };
-            print(&format!("{start}{line}{end}"))?;
+            write(&format!("{start}{line}{end}"))?;
             io::stdout().flush()?;
             shown = line;
         }

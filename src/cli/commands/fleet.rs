@@ -16,8 +16,7 @@ use crate::{
         error::CliError,
         fleet,
         fleet_args::{Listing, Until},
-        output::{print, print_json, write},
-        times,
+        output::{for_people, json_line, print, print_json, write},
     },
     config,
     core::fleet::{
@@ -51,10 +50,10 @@ pub async fn nodes(json: bool, listing: Listing, target: Target) -> Result<u8, C
     let show = |seen: &Fleet| -> Result<String, CliError> {
         let machines = selection.of(seen);
         Ok(match (json, watch) {
-            (true, true) => serde_json::to_string(&Listed(&machines))? + "\n",
-            (true, false) => serde_json::to_string_pretty(&Listed(&machines))? + "\n",
-            (false, _) if long => times::local(&fleet::long(&machines, clock::wall())),
-            (false, _) => times::local(&fleet::nodes(&machines)),
+            (true, true) => json_line(&serde_json::to_string(&Listed(&machines))?),
+            (true, false) => json_line(&serde_json::to_string_pretty(&Listed(&machines))?),
+            (false, _) if long => for_people(&fleet::long(&machines, clock::wall())),
+            (false, _) => for_people(&fleet::nodes(&machines)),
         })
     };
     let mut shown = show(&reach.fleet().await?)?;

@@ -152,7 +152,7 @@ async fn known_group(reach: &Reach, target: &Target) -> Result<String, CliError>
     }
     Err(CliError::Failed(format!(
         "nobody there is in group {DEFAULT_GROUP:?}; say which is meant: --group {}",
-        known.join(", or --group ")
+        one_line(&known.join(", or --group "))
     )))
 }
 

@@ -48,7 +48,7 @@ pub async fn healthy(limit: Duration, this_boot: bool) -> Result<u8, CliError> {
 }
 
 fn not(status: &StatusDoc) -> CliError {
-    CliError::Failed(format!("{}: {}", status.phase, status.verdict.text))
+    CliError::Failed(format!("{}: {}", status.phase, status.verdict.text)).on_one_line()
 }
 
 fn proof(phase: &str) -> Proof {

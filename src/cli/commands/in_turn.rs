@@ -14,7 +14,7 @@ use crate::{
         systemd::{Systemd, login::scheduled_shutdown},
     },
     cli::{error::CliError, times},
-    core::cycle::command::Turn,
+    core::{cycle::command::Turn, fleet::text::one_line},
     dbus::agent::{ControlProxy, TurnDoc},
     observe::logging::chain,
 };
@@ -141,7 +141,7 @@ impl Session<'_> {
     /// Standard output belongs to the command. The terminal may have gone.
     fn say(&mut self, text: &str) {
         if self.said != text {
-            let line = times::local(text).replace(char::is_control, " ");
+            let line = one_line(&times::local(text));
             let _ = writeln!(io::stderr(), "rebootctl: {line}");
             text.clone_into(&mut self.said);
         }

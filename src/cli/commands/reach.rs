@@ -91,7 +91,9 @@ impl Reach {
         let group = self.name(group);
         let Self::Store(store) = self else {
             let change = serde_json::to_string(change)?;
-            return Ok(serde_json::from_str(&control_proxy().await?.admin(group, &change).await?)?);
+            let answer = control_proxy().await?.admin(group, &change).await;
+            let answer = answer.map_err(|error| CliError::from(error).on_one_line())?;
+            return Ok(serde_json::from_str(&answer)?);
         };
         let groups = [group.to_owned()];
         let before = store.view(&groups).await?.remove(group).unwrap_or_default();

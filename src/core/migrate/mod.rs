@@ -8,7 +8,10 @@ use std::{
 use serde::Serialize;
 
 pub use self::foreign::{Found, Held, Semaphore, Source};
-use super::lock::semaphore::{Slots, SlotsView};
+use super::{
+    fleet::text::one_line,
+    lock::semaphore::{Slots, SlotsView},
+};
 
 mod foreign;
 pub mod unattended;
@@ -158,8 +161,10 @@ impl Display for Plan {
         }
         for (group, step) in &self.groups {
             match step {
-                Move::Refused(why) => writeln!(f, "{group}: refused, nothing is changed: {why}")?,
-                Move::Stopped(why) => writeln!(f, "{group}: stopped halfway: {why}")?,
+                Move::Refused(why) => {
+                    writeln!(f, "{group}: refused, nothing is changed: {}", one_line(why))?;
+                }
+                Move::Stopped(why) => writeln!(f, "{group}: stopped halfway: {}", one_line(why))?,
                 Move::Go(changes) if changes.created => write!(f, "{group} (new):\n{changes}")?,
                 Move::Go(changes) => write!(f, "{group}:\n{changes}")?,
             }
@@ -188,7 +193,7 @@ impl Display for Changes {
 
 impl Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.node)?;
-        if self.id == self.node { Ok(()) } else { write!(f, " (machine {})", self.id) }
+        f.write_str(&one_line(&self.node))?;
+        if self.id == self.node { Ok(()) } else { write!(f, " (machine {})", one_line(&self.id)) }
     }
 }
