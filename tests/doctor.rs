@@ -1,4 +1,4 @@
-//! `rebootctl doctor` as it is called, on real etcd.
+//! `rebootctl doctor` and the lock's commands as they are called, on real etcd.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 #[path = "workloads/bus.rs"]
@@ -10,6 +10,11 @@ mod claims;
 mod etcd;
 #[path = "support/guarded.rs"]
 mod guarded;
+#[path = "support/hub.rs"]
+#[allow(dead_code, reason = "shared with tests that do more with it")]
+mod hub;
+#[path = "doctor/lock_commands.rs"]
+mod lock_commands;
 #[path = "support/wait.rs"]
 mod wait;
 
@@ -351,6 +356,21 @@ async fn a_holder_that_reboots_is_no_ghost() {
         doctor(&cluster.endpoints()).await.codes(),
         ["one-member", "etcd-well", "lock-well"]
     );
+}
+
+#[tokio::test]
+async fn a_client_of_the_hub_is_a_ghost_only_when_it_is_late() {
+    let cluster = Cluster::start(1).await;
+    let client = hub::client(&hub::serve(store(&cluster), hub::RULES).await);
+    client.acquire(&["default".to_owned()], &holder("a", "web-1", "n"), |_| {}).await.unwrap();
+    let said = doctor(&cluster.endpoints()).await;
+    assert_eq!((said.code, said.codes()), (0, vec!["one-member", "etcd-well", "lock-well"]));
+    client.publish("a", &record("web-1", "failed")).await.unwrap();
+    doctor(&cluster.endpoints()).await.finding("holder-failed");
+    // This one has no agent, and took its slot in 1970.
+    let late = holder("b", "web-2", lockkeeper::adapters::lock::fleetlock::wire::NONCE);
+    store(&cluster).acquire(&["db".to_owned()], &late, |_| {}).await.unwrap();
+    assert!(doctor(&cluster.endpoints()).await.finding("holder-ghost").0.starts_with("web-2 (b)"));
 }
 
 #[tokio::test]

@@ -63,6 +63,15 @@ impl SlotStore {
         }
     }
 
+    /// The record of a hub's client. Only lockkeeper's own agents send one.
+    pub async fn client(&self, node: &str) -> Result<Option<Relayed>, StoreError> {
+        match self {
+            Self::Etcd(store) => store.client(node).await,
+            Self::Local(store) => Ok(store.clients().and_then(|clients| clients.get(node))),
+            Self::FleetLock(_) => Ok(None),
+        }
+    }
+
     /// Forgets the record of a hub's client.
     pub async fn forget_client(&self, node: &str) -> Result<(), StoreError> {
         match self {
@@ -83,11 +92,7 @@ impl SlotStore {
         let clients: Vec<_> =
             holders.filter(|holder| holder.nonce == NONCE && !holder.overdue).collect();
         for holder in clients {
-            let client = match self {
-                Self::Etcd(store) => store.client(&holder.node).await?,
-                Self::Local(store) => store.clients().and_then(|clients| clients.get(&holder.node)),
-                Self::FleetLock(_) => None,
-            };
+            let client = self.client(&holder.node).await?;
             let own = client.and_then(|client| Some(client.record.report.as_ref()?.pace.expected));
             holder.expected_secs =
                 own.filter(|secs| *secs > 0).map_or(default.as_secs(), u64::from);

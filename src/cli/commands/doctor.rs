@@ -15,6 +15,7 @@ use crate::{
         lock::{
             NodeRecord, SlotStore,
             etcd::{Access, EtcdStore},
+            fleetlock::wire::NONCE,
         },
         neighbours, node, scripts,
         systemd::Systemd,
@@ -165,7 +166,7 @@ impl Place<'_> {
         let (mut groups, mut known) = (BTreeMap::new(), Err(why));
         if let Some(cluster) = cluster.as_ref().ok().filter(|cluster| cluster.has_quorum()) {
             groups = self.views(store, cluster.member_here()).await;
-            known = nodes(store).await;
+            known = nodes(store, groups.values().flatten()).await;
         }
         Store {
             etcdctl: etcdctl(self.access),
@@ -203,14 +204,24 @@ impl Place<'_> {
     }
 }
 
-async fn nodes(store: &SlotStore) -> Result<BTreeMap<String, Node>, String> {
+/// The agents that report to etcd, and the hub's clients that hold a slot in `views`.
+async fn nodes<'a>(
+    store: &SlotStore,
+    views: impl Iterator<Item = &'a SlotsView>,
+) -> Result<BTreeMap<String, Node>, String> {
     let (records, alive) =
         tokio::try_join!(store.nodes(), store.alive()).map_err(|error| chain(&error))?;
     let node = |(id, record): (String, NodeRecord)| {
         let alive = alive.contains(&id);
         (id, Node { name: record.name, phase: record.phase, alive })
     };
-    Ok(records.into_iter().map(node).collect())
+    let mut nodes: BTreeMap<_, _> = records.into_iter().map(node).collect();
+    for holder in views.flat_map(|view| &view.slots.holders).filter(|holder| holder.nonce == NONCE)
+    {
+        let record = store.client(&holder.node).await.map_err(|error| chain(&error))?;
+        nodes.insert(holder.node.clone(), Node::of_client(holder, record.as_ref(), clock::wall()));
+    }
+    Ok(nodes)
 }
 
 fn mode(settings: &Result<Settings, config::ConfigErrors>) -> Result<Mode, String> {

@@ -7,9 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 use super::updaters::Neighbours;
 use crate::core::{
     cycle::verdict::Verdict,
+    fleet::{overview, record::Relayed},
     lock::{
         quorum::Cluster,
-        semaphore::{Halt, SlotsView},
+        semaphore::{Halt, Holder, SlotsView},
     },
 };
 
@@ -120,6 +121,24 @@ pub struct Node {
     pub name: String,
     /// Where it was in its cycle when it last said so.
     pub phase: String,
-    /// Its agent has been heard within the last minute.
+    /// Its agent has been heard within the last minute. For a hub's client, see [`Node::of_client`].
     pub alive: bool,
+}
+
+impl Node {
+    /// A FleetLock client that holds a slot. The protocol has no heartbeat, and only our agents send a `record`.
+    /// So the client counts as alive while its record is recent, and for an hour after it took the slot unless a hub
+    /// has marked it as overdue.
+    #[must_use]
+    pub fn of_client(holder: &Holder, record: Option<&Relayed>, now: Timestamp) -> Self {
+        let reports = record
+            .is_some_and(|record| overview::Machine::relayed(record, now).silent_secs.is_none());
+        let on_time =
+            !holder.overdue && now.duration_since(holder.since) < SignedDuration::from_hours(1);
+        Self {
+            name: holder.name.clone(),
+            phase: record.map_or("nothing", |relayed| &relayed.record.phase).to_owned(),
+            alive: reports || on_time,
+        }
+    }
 }

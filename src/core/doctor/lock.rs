@@ -27,7 +27,7 @@ pub(super) fn examine(store: &Store) -> Vec<Finding> {
     if findings.is_empty() {
         let groups: Vec<&str> = store.groups.keys().map(String::as_str).collect();
         let groups = if groups.is_empty() { "no group yet".to_owned() } else { groups.join(", ") };
-        let text = format!("{groups}: no halt, and every holder is heard");
+        let text = format!("{groups}: no halt, and no holder is missing");
         findings.push(well("lock-well", text));
     }
     findings
