@@ -21,7 +21,7 @@ struct Member {
 }
 
 impl Member {
-    async fn of(cluster: &Cluster) -> Self {
+    async fn join(cluster: &Cluster) -> Self {
         let machine = Machine::new(&format!(
             "strategy = \"etcd-lock\"\n[lock]\ngroup = [\"db\", \"rack\"]\n[etcd]\nendpoints = {:?}\n",
             cluster.endpoints()
@@ -72,7 +72,7 @@ async fn holders(cluster: &Cluster) -> Vec<String> {
 #[tokio::test]
 async fn a_scripts_halt_and_resume_leave_a_failure_in_any_group() {
     let cluster = Cluster::start(1).await;
-    let member = Member::of(&cluster).await;
+    let member = Member::join(&cluster).await;
     for halt in ["halt --reason deploy", "halt --reason deploy --group db --for 1h"] {
         for failure_first in [true, false] {
             if failure_first {
@@ -104,7 +104,7 @@ async fn a_scripts_halt_and_resume_leave_a_failure_in_any_group() {
 #[tokio::test]
 async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
     let cluster = Cluster::start(1).await;
-    let member = Member::of(&cluster).await;
+    let member = Member::join(&cluster).await;
     let id = "0123456789abcdef0123456789abcdef";
     let mut web = record("web-2", "steady");
     web.report = Some(Report { groups: vec!["web".to_owned()], ..Report::default() }.into());
@@ -129,7 +129,7 @@ async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
 async fn text_from_the_store_neither_steers_the_terminal_nor_starts_a_line() {
     const TEXT: &str = "odd\x1b[2J\u{9b}2J\u{202e}\r\nFORGED";
     let cluster = Cluster::start(1).await;
-    let member = Member::of(&cluster).await;
+    let member = Member::join(&cluster).await;
     let mut claim = holder(TEXT, TEXT, "n");
     claim.reason = TEXT.to_owned();
     let _agent = lives(&cluster, TEXT, &record(TEXT, TEXT)).await;
