@@ -36,6 +36,8 @@ mod patience;
 mod promises;
 #[path = "core/reboots.rs"]
 mod reboots;
+#[path = "core/repeats.rs"]
+mod repeats;
 #[path = "core/situations.rs"]
 mod situations;
 #[path = "core/verdicts.rs"]

@@ -110,7 +110,7 @@ mod tests {
     fn nothing_is_begun_on_a_full_disk_and_what_is_still_awaited_is_begun_when_there_is_room() {
         let now = Now { wall: Timestamp::UNIX_EPOCH, mono: Mono(0) };
         let mut state = State::new("nonce".to_owned(), BootId("boot".to_owned()), now);
-        state.task = Task::Running { id: EffectId(2), tries: 0 };
+        state.task = Task::Running { id: EffectId(2), tries: 0, since: None };
         let dir = tempfile::tempdir().unwrap();
         let mut disk = Disk::new(dir.path().join("state.json"));
         // Each write to it says that there is no space left.

@@ -134,8 +134,8 @@ fn phase(phase: &Phase) -> String {
 fn task(row: &Situation, state: &State) -> String {
     match &state.task {
         Task::Due => String::new(),
-        Task::Running { id, tries: 0 } => format!("awaits {}", id.0),
-        Task::Running { id, tries } => format!("awaits {} (failed {tries})", id.0),
+        Task::Running { id, tries: 0, .. } => format!("awaits {}", id.0),
+        Task::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
         Task::Later { at, tries, error, .. } => {
             let secs = at.since(row.now.mono).as_secs_f64();
             let error = if error.contains(" does not answer ") { "not an answer" } else { error };

@@ -62,7 +62,7 @@ fn in_phase(phase: Phase) -> State {
 
 /// In `phase` with an earlier effect that failed `tries` times.
 fn in_phase_after(tries: u32, phase: Phase) -> State {
-    State { task: Task::Running { id: EffectId(7), tries }, ..in_phase(phase) }
+    State { task: Task::Running { id: EffectId(7), tries, since: None }, ..in_phase(phase) }
 }
 
 /// Waiting in `phase` until `at`.
@@ -160,7 +160,7 @@ fn checking(mut state: State) -> State {
 
 /// The phase's effect where 7 is a check.
 fn phase_task() -> Task {
-    Task::Running { id: EffectId(6), tries: 0 }
+    Task::Running { id: EffectId(6), tries: 0, since: None }
 }
 
 fn hold_off(until: u64) -> Option<HoldOff> {

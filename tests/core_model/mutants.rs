@@ -60,7 +60,7 @@ fn resuming(resume: fn(State, &BootId, &Policy, Now) -> Step) -> Rules {
 fn instead(mut wrong: Step, phase: Phase, effect: Effect) -> Step {
     let id = EffectId(wrong.state.next_effect);
     wrong.state.phase = phase;
-    wrong.state.task = Task::Running { id, tries: 0 };
+    wrong.state.task = Task::Running { id, tries: 0, since: None };
     wrong.state.next_effect += 1;
     wrong.effects = vec![(id, effect)];
     wrong

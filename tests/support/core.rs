@@ -140,7 +140,7 @@ pub fn staged(at: Now) -> State {
 /// `state` in `phase` since its `entered`, with effect 7 running and 8 the next.
 pub fn running(mut state: State, phase: Phase) -> State {
     state.phase = phase;
-    state.task = Task::Running { id: EffectId(7), tries: 0 };
+    state.task = Task::Running { id: EffectId(7), tries: 0, since: None };
     state.next_effect = 8;
     state
 }

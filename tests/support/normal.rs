@@ -117,7 +117,8 @@ pub fn state(state: &mut State, machine: &Machine, supply: bool, now: Mono) {
 fn task(task: &mut Task, now: Mono) {
     match task {
         Task::Due => {}
-        Task::Running { id, tries } => {
+        Task::Running { id, tries, since } => {
+            *since = None;
             *id = PHASE_EFFECT;
             *tries = (*tries).min(ENOUGH_TRIES);
         }

@@ -237,6 +237,9 @@ pub enum Task {
         id: EffectId,
         /// How often it failed before.
         tries: u32,
+        /// When the first of those failures was.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        since: Option<Timestamp>,
     },
     /// To be ordered again.
     Later {

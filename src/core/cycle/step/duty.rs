@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use super::{Effect, Machine, Phase, Task};
 use crate::core::{
     cycle::{
@@ -57,14 +59,14 @@ impl Machine<'_> {
         }
     }
 
-    /// Orders the effect of the present phase; `tries` = how often it failed before.
-    pub(super) fn order_duty(&mut self, tries: u32) {
+    /// Orders the effect of the present phase; it has failed `tries` times, the first at `since`.
+    pub(super) fn order_duty(&mut self, tries: u32, since: Option<Timestamp>) {
         if self.reboot_must_wait() {
             return;
         }
         if let Some(effect) = self.duty() {
             let id = self.order(effect);
-            self.state.task = Task::Running { id, tries };
+            self.state.task = Task::Running { id, tries, since };
         }
     }
 

@@ -179,13 +179,12 @@ impl<'a> Machine<'a> {
     pub(crate) fn advance(&mut self) {
         self.advance_supply();
         self.reconsider();
-        if let Task::Later { at, tries, .. } = &self.state.task
-            && *at <= self.now.mono
+        if let Task::Later { at, tries, since, .. } = self.state.task
+            && at <= self.now.mono
         {
-            let tries = *tries;
-            self.order_duty(tries);
+            self.order_duty(tries, (tries > 0).then_some(since));
         } else if self.state.task == Task::Due {
-            self.order_duty(0);
+            self.order_duty(0, None);
         }
     }
 
@@ -213,7 +212,7 @@ impl<'a> Machine<'a> {
     /// Orders the phase's effect again later: it failed with `error`, or (empty) it is a poll.
     fn later(&mut self, delay: Duration, error: String) {
         let (tries, since) = match &self.state.task {
-            Task::Running { tries, .. } => (*tries, self.now.wall),
+            Task::Running { tries, since, .. } => (*tries, since.unwrap_or(self.now.wall)),
             Task::Later { tries, since, .. } => (*tries, *since),
             Task::Due => (0, self.now.wall),
         };

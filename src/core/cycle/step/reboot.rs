@@ -90,7 +90,7 @@ impl Machine<'_> {
         if requests >= MAX_REBOOT_REQUESTS {
             let reason = format!("the reboot did not come after {requests} requests");
             self.fail(job, Cause::Reboot, reason);
-            self.order_duty(0);
+            self.order_duty(0, None);
             return true;
         }
         // The earlier request may still be carried out, so the slot stays; a new one waits.
@@ -102,7 +102,7 @@ impl Machine<'_> {
             // It has waited for what was still starting, and now it is too late.
             Err(why) => {
                 self.not_rebooted(job, why);
-                self.order_duty(0);
+                self.order_duty(0, None);
                 true
             }
             Ok(()) => false,
