@@ -213,13 +213,9 @@ impl ControlInterface {
     async fn check(&self) -> fdo::Result<String> {
         let mut snapshots = self.snapshots.clone();
         let stopping = |_| failed("the agent is stopping");
-        // One that is under way already may have looked before what the caller wants it to see.
-        let free = |s: &Snapshot| !s.state.may_check() || s.supply_idle();
-        let target = snapshots.wait_for(free).await.map_err(stopping)?.state.supply.checks + 1;
+        let begun_before = snapshots.borrow().state.supply.checks;
         self.ask(Ask::Check).await?;
-        let ended = |s: &Snapshot| {
-            !s.state.may_check() || (s.state.supply.checks >= target && s.supply_idle())
-        };
+        let ended = |s: &Snapshot| !s.state.may_check() || s.checks_ended() > begun_before;
         let ended = snapshots.wait_for(ended).await.map_err(stopping)?;
         match ended.state.phase.held().filter(|_| !ended.state.may_check()) {
             Some(job) => Err(failed(format!(

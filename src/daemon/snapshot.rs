@@ -127,9 +127,10 @@ impl Snapshot {
         Self { progress, ..self }
     }
 
-    /// No check or staging is under way.
-    pub fn supply_idle(&self) -> bool {
-        self.state.supply.task == SupplyTask::Idle
+    /// How many checks have ended, with the staging that followed them.
+    pub fn checks_ended(&self) -> u64 {
+        let running = self.state.supply.task != SupplyTask::Idle;
+        self.state.supply.checks.saturating_sub(running.into())
     }
 
     /// The answer to `Check`.

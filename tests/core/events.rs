@@ -63,7 +63,7 @@ fn accepted(allow: bool) -> Accepted {
     Accepted { by: "alice".to_owned(), why: String::new(), at: wall(NIGHT), what, allow }
 }
 
-fn checked(plan: Option<Plan>, reboot: Evidence) -> Outcome {
+pub fn checked(plan: Option<Plan>, reboot: Evidence) -> Outcome {
     Outcome::Checked {
         plan,
         kept_back: Vec::new(),

@@ -164,6 +164,7 @@ fn changes(row: &Situation, after: &State) -> Vec<String> {
     note(before.supply.task != after.supply.task, format!("supply {supply}"));
     let next = after.supply.next_check.since(row.now.mono).as_secs();
     note(before.supply.next_check != after.supply.next_check, format!("next check in {next} s"));
+    note(!before.supply.requested && after.supply.requested, "check requested".to_owned());
     let problem = after.supply.problem.as_ref().map_or("none", |problem| problem.code.as_str());
     note(before.supply.problem != after.supply.problem, format!("problem: {problem}"));
     let packages = after.staged.as_ref().map_or(0, |staged| staged.plan.packages.len());

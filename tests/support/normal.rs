@@ -89,6 +89,7 @@ pub fn state(state: &mut State, machine: &Machine, supply: bool, now: Mono) {
         SupplyTask::Checking { id } | SupplyTask::Staging { id, .. } => *id = SUPPLY_EFFECT,
         SupplyTask::Idle => {}
     }
+    state.supply.requested &= supply;
     state.supply.checks = 0;
     state.supply.failures = 0;
     state.supply.problem = None;

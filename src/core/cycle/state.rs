@@ -261,6 +261,10 @@ pub struct Supply {
     pub task: SupplyTask,
     /// When the next check is due; when it was begun, while one runs.
     pub next_check: Mono,
+    /// A check was requested, and none has begun since. A running check does not count: it may have read the
+    /// archive before the request.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub requested: bool,
     /// Checks begun so far.
     pub checks: u64,
     /// Failures since the last success.
@@ -401,6 +405,7 @@ impl State {
             supply: Supply {
                 task: SupplyTask::Idle,
                 next_check: now.mono,
+                requested: false,
                 checks: 0,
                 failures: 0,
                 problem: None,

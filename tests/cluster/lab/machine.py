@@ -73,11 +73,8 @@ class Machine:
 
     def look(self) -> None:
         """Has it look for updates now. A machine that is in the middle of a cycle has done so by itself."""
-        # `rebootctl check` joins a running check, which may have missed what the archive has now.
-        idle = self.state().get("supply", {}).get("task") == {"is": "idle"}
-        for _ in range(1 if idle else 2):
-            done = self.rebootctl("check", check=False)
-            assert done.returncode == 0 or "a cycle is under way" in done.stderr, f"{self.name}: {done.stderr}"
+        done = self.rebootctl("check", check=False)
+        assert done.returncode == 0 or "a cycle is under way" in done.stderr, f"{self.name}: {done.stderr}"
 
     def status(self) -> dict:
         """`rebootctl status --json`; `NoAnswer` when that is no document."""

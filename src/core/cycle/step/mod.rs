@@ -120,11 +120,9 @@ impl<'a> Machine<'a> {
 
     fn take_ask(&mut self, ask: Ask) {
         match ask {
-            // While a slot is held, the check follows the cycle.
+            // The check follows a running check, staging or cycle.
             Ask::Check => {
-                if !matches!(self.state.supply.task, SupplyTask::Checking { .. }) {
-                    self.state.supply.next_check = self.now.mono;
-                }
+                self.state.supply.requested = true;
                 self.try_again_now();
             }
             Ask::Reboot { .. } | Ask::Rehearse { .. } if !self.policy.act => self.ignore(

@@ -31,9 +31,10 @@ impl Machine<'_> {
     /// Starts a check that is due.
     pub(super) fn advance_supply(&mut self) {
         let idle = self.state.supply.task == SupplyTask::Idle;
-        let due = self.state.supply.next_check <= self.now.mono;
+        let due = self.state.supply.requested || self.state.supply.next_check <= self.now.mono;
         if idle && due && self.state.may_check() {
             let id = self.order(Effect::Check);
+            self.state.supply.requested = false;
             self.state.supply.checks += 1;
             self.state.supply.next_check = self.now.mono;
             self.state.supply.task = SupplyTask::Checking { id };
@@ -45,7 +46,7 @@ impl Machine<'_> {
     pub(super) fn hasten_check(&mut self) {
         let refused = self.state.refused.is_some();
         if self.state.staged.as_ref().map_or(refused, |s| s.choice != self.policy.choice) {
-            self.state.supply.next_check = self.now.mono;
+            self.state.supply.requested = true;
         }
         let policy = self.policy;
         let checked = self.state.supply.last_ok.is_some();
