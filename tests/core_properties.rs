@@ -251,6 +251,7 @@ fn round(world: &mut World, setup: &Setup, quiet: usize) -> Outcomes<()> {
             world.act(setup, Action::Deliver(n, id))?;
         }
         world.act(setup, Action::UnitEnds(n, true))?;
+        world.act(setup, Action::DownloadEnds(n))?;
         world.act(setup, Action::Reboot(n))?;
         world.act(setup, Action::Recover(n))?;
     }

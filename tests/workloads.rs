@@ -456,5 +456,5 @@ async fn a_plan_that_would_be_refused_is_told_before_it_is_begun() {
     let executor = ExecutorProxy::new(&bus.connect().await).await.unwrap();
     let said = executor.against(&"ab".repeat(32)).await.unwrap();
     let why: Option<String> = serde_json::from_str(&said).unwrap();
-    assert!(why.unwrap().contains("was not chosen by the rules in force"));
+    assert!(why.unwrap().contains("is not staged"));
 }

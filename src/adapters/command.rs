@@ -62,6 +62,9 @@ pub struct Command {
     limit: Duration,
 }
 
+/// Matches the units in which [`Command::online`] runs programs.
+pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
+
 /// No program takes longer, unless it is said to.
 const LIMIT: Duration = Duration::from_secs(3600);
 /// What fetches packages or writes a whole system may take long on a slow line or disk.

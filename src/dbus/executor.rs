@@ -266,6 +266,9 @@ pub trait Executor {
     /// Pulls the images that running containers name, as far as the configuration says so: an
     /// [`image::Report`](crate::core::container_images::pull::Report). What the names stand for does not change.
     fn pull_images(&self) -> zbus::Result<String>;
+    /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
+    /// have stopped. Also waits for `Lacks`, and for `TakeImage`, which ends when its pipe is closed.
+    fn cancel_downloads(&self) -> zbus::Result<()>;
     /// How far work on a plan has come: a [`Progress`](crate::core::cycle::progress::Progress), or null.
     fn progress(&self, plan: &str) -> zbus::Result<String>;
     /// What the rules in force, or its release, have against beginning a plan, or else (`plan` is empty) what

@@ -8,7 +8,7 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::channel;
+use super::{channel, work_lock::WorkLock};
 use crate::{
     adapters::{layout::Layout, systemd::Systemd},
     config::settings::{Resurrected, Services, Settings, Workloads},
@@ -72,7 +72,7 @@ pub struct Context {
     /// Held while users are asked: each has one process of ours.
     pub(super) asking: tokio::sync::Mutex<()>,
     /// Held while names of images move.
-    pub(super) moving: tokio::sync::Mutex<()>,
+    pub(super) moving: WorkLock,
 }
 
 impl Context {
@@ -101,7 +101,7 @@ impl Context {
             bringing: Mutex::default(),
             checking: tokio::sync::Mutex::default(),
             asking: tokio::sync::Mutex::default(),
-            moving: tokio::sync::Mutex::default(),
+            moving: WorkLock::default(),
         }
     }
 

@@ -20,6 +20,7 @@ pub mod workloads;
 mod answer;
 mod calls;
 mod own_unit;
+mod work_lock;
 
 /// Where the executor keeps its files on an installed system (root, 0755).
 pub const STATE: &str = "/var/lib/lockkeeper-executor";

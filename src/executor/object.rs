@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use tokio::sync::Mutex;
+use tracing::warn;
 use zbus::{Connection, message::Header};
 
 use super::{
@@ -14,9 +15,15 @@ use super::{
     cycle::hooks,
     packages::run::Run,
     rules::Rules,
+    work_lock::WorkLock,
     workloads::{record_file, tie},
 };
-use crate::{adapters::packages::plans::Way, core::packages::plan::PlanId, dbus::error::Error};
+use crate::{
+    adapters::{command::FETCH_UNITS, packages::plans::Way},
+    core::packages::plan::PlanId,
+    dbus::error::Error,
+    observe::logging::chain,
+};
 
 /// The object behind the interface.
 pub(super) struct Executor {
@@ -24,7 +31,7 @@ pub(super) struct Executor {
     /// User ids that may call.
     allowed: Vec<u32>,
     /// Held by a verb about packages.
-    pub(super) packages: Mutex<()>,
+    pub(super) packages: WorkLock,
     /// Held by a verb about what runs: a long download must not keep a cycle waiting.
     pub(super) workloads: Mutex<()>,
     /// Held while hooks run: no two of them do at a time.
@@ -38,7 +45,7 @@ impl Executor {
         Self {
             context,
             allowed,
-            packages: Mutex::new(()),
+            packages: WorkLock::default(),
             workloads: Mutex::new(()),
             hooks: Mutex::new(None),
             ties: Mutex::default(),
@@ -58,6 +65,13 @@ impl Executor {
     /// Counts the call, if its sender may call at all.
     pub(super) async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Call, Error> {
         self.calls.admit(&self.allowed, bus, header).await
+    }
+
+    /// Stops the package manager's downloads. They run in units of their own, and so outlive a cancelled call.
+    pub(super) async fn stop_fetching(&self) {
+        if let Err(error) = self.context.systemd.stop_matching(FETCH_UNITS).await {
+            warn!("a cancelled download may still be running: {}", chain(&error));
+        }
     }
 
     /// A cycle is over, and the node is good.

@@ -8,7 +8,7 @@ use zbus::{Connection, message::Header};
 use super::{
     answer::{done, json, maybe, maybe_plan_id, packages, plan_id, valid_boot_id},
     channel,
-    container_images::{pull, recreate},
+    container_images::{moving, pull, recreate},
     context::Context,
     cycle::{announce, confirm, hooks},
     images::{
@@ -56,30 +56,32 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let (verified, paced) = (maybe::<Ripe>(verified)?, maybe::<Paced>(paced)?);
-        let _turn = self.packages.lock().await;
-        let Context { layout, channel: places, .. } = &self.context;
-        let rules = self.rules()?;
-        let mut following = match &rules.channel {
-            Some(channel) => {
-                Some(done(channel::follow(places, channel, done(node::id())?, paced).await)?)
+        let check = async {
+            let Context { layout, channel: places, .. } = &self.context;
+            let rules = self.rules()?;
+            let mut following = match &rules.channel {
+                Some(channel) => {
+                    Some(done(channel::follow(places, channel, done(node::id())?, paced).await)?)
+                }
+                None => None,
+            };
+            if let Some(following) = &following {
+                done(following.note(places))?;
             }
-            None => None,
+            old_kernels::meet(layout, bus).await;
+            let layout = rules.limited(layout);
+            let report = check::check(&layout, &rules, verified, following.as_mut()).await;
+            let mut report = packages(report)?;
+            if let Some(following) = following {
+                report.release = Some(done(following.settled(places, report.plan.as_ref()))?);
+            }
+            let stale = stale::report(&self.context).await;
+            let way = soft::outlook(&self.context, &report.reboot, &stale).await;
+            report.reboot = done(soft::evidence(&self.context, report.reboot, &stale).await)?;
+            report.stale = stale.ok().map(|stale| Report { way, ..stale });
+            json(&report)
         };
-        if let Some(following) = &following {
-            done(following.note(places))?;
-        }
-        old_kernels::meet(layout, bus).await;
-        let layout = rules.limited(layout);
-        let report = check::check(&layout, &rules, verified, following.as_mut()).await;
-        let mut report = packages(report)?;
-        if let Some(following) = following {
-            report.release = Some(done(following.settled(places, report.plan.as_ref()))?);
-        }
-        let stale = stale::report(&self.context).await;
-        let way = soft::outlook(&self.context, &report.reboot, &stale).await;
-        report.reboot = done(soft::evidence(&self.context, report.reboot, &stale).await)?;
-        report.stale = stale.ok().map(|stale| Report { way, ..stale });
-        json(&report)
+        self.packages.run_in_background(Box::pin(check), self.stop_fetching()).await
     }
 
     /// Waits for nobody: it changes nothing.
@@ -163,16 +165,23 @@ impl Executor {
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
-        if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            return done(image.stage());
-        }
-        let rules = self.rules()?;
-        let layout = rules.limited(&self.context.layout);
-        packages(stage::stage(&layout, &plan, rules.packages.way_back()).await)?;
-        packages(stage::arrange(&layout, &plan, rules.packages.snapshot).await)
+        let stage = async {
+            if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
+                return done(image.stage());
+            }
+            let rules = self.rules()?;
+            let layout = rules.limited(&self.context.layout);
+            packages(stage::stage(&layout, &plan, rules.packages.way_back()).await)?;
+            packages(stage::arrange(&layout, &plan, rules.packages.snapshot).await)
+        };
+        let clean_up = async {
+            self.stop_fetching().await;
+            let _ = packages(stage::discard_partial(&self.context.layout, &plan));
+        };
+        self.packages.run_in_background(Box::pin(stage), clean_up).await
     }
 
+    /// Not cancelled, like `TakeImage`: their unit writes to a slot, and ends without the network.
     async fn lacks(
         &self,
         plan: &str,
@@ -205,8 +214,22 @@ impl Executor {
         #[zbus(header)] header: Header<'_>,
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
-        let _turn = self.context.moving.lock().await;
-        json(&done(pull::pull(&self.context, &self.rules()?).await)?)
+        let pull = async { json(&done(pull::pull(&self.context, &self.rules()?).await)?) };
+        let clean_up = async {
+            let _ = done(moving::settle(&self.context).await);
+        };
+        self.context.moving.run_in_background(Box::pin(pull), clean_up).await
+    }
+
+    async fn cancel_downloads(
+        &self,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> Result<(), Error> {
+        let _call = self.admit(bus, &header).await?;
+        drop(self.packages.preempt().await);
+        drop(self.context.moving.preempt().await);
+        Ok(())
     }
 
     /// Waits for nobody: it is asked while another verb works.
@@ -251,7 +274,7 @@ impl Executor {
         #[zbus(header)] header: Header<'_>,
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         done(repair::repair(bus, &done(own_unit::own_program())?).await)
     }
 
@@ -263,7 +286,7 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
             return json(&ApplyReport::Refused { reason });
         }
@@ -284,7 +307,7 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let (plan, boot_id) = (plan_id(plan)?, valid_boot_id(boot_id)?);
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
             return json(&RebootReport::NotReady { reason });
         }
@@ -307,7 +330,7 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
             return json(&done(image.finish(bus).await)?);
         }
@@ -327,7 +350,7 @@ impl Executor {
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         let program = done(own_unit::own_program())?;
         // Nothing that is to be remembered stands in front of the rollback.
         let denied = done(channel::deny(&self.context.channel, &self.context.layout, &plan));
@@ -505,7 +528,7 @@ impl Executor {
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
         let plan = maybe_plan_id(plan)?;
-        let _turn = self.packages.lock().await;
+        let _turn = self.packages.preempt().await;
         if let Some(plan) = &plan {
             if let Some(image) = packages(ImagePlan::of(&self.context.layout, plan))? {
                 done(image.confirm(bus).await)?;

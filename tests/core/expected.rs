@@ -80,7 +80,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ),
     // A slot that comes while leaving is given back; leaving is never forgotten.
     ("queued, window closed since", "tick", "leaving", &["leave-queue"]),
-    ("queued, window closed since", "slot granted", "preflight", &["probe"]),
+    ("queued, window closed since", "slot granted", "preflight", &["preflight"]),
     ("leaving", "left queue: held", "releasing", &["release"]),
     ("leaving", "left queue", "probing", &["probe"]),
     ("leaving", "failed", "leaving", &[]),
@@ -155,7 +155,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("steady, nothing to do", "accept", "steady", &[]),
     // A newer version is tried where one has failed, as soon as the group goes on; if nothing comes of it,
     // the slot is kept.
-    ("failed, the group goes on, another plan staged", "tick", "preflight", &["probe"]),
+    ("failed, the group goes on, another plan staged", "tick", "preflight", &["preflight"]),
     ("failed, not healthy, group halted", "tick", "failed", &[]),
     ("looking before a plan that may cure", "probed: clear", "draining", &["drain"]),
     ("looking before a plan that may cure", "probed: inhibited", "failed", &["verify"]),
@@ -196,7 +196,7 @@ const RESTARTS: &[(&str, u32, &str, &[&str])] = &[
     ("queued", 2, "queued", &["acquire-slot"]),
     ("queued, window closed since", 1, "leaving", &["leave-queue"]),
     ("leaving", 2, "leaving", &["leave-queue"]),
-    ("preflight", 1, "preflight", &["probe"]),
+    ("preflight", 1, "preflight", &["preflight"]),
     ("preflight", 2, "releasing", &["release"]),
     ("draining", 1, "draining", &["drain"]),
     ("draining", 2, "returning", &["undrain"]),

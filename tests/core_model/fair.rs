@@ -57,6 +57,7 @@ fn round(world: &mut World, setup: &Setup, late: bool) -> Outcomes<()> {
             world.act(setup, deliver)?;
         }
         world.act(setup, Action::UnitEnds(n, true))?;
+        world.act(setup, Action::DownloadEnds(n))?;
         world.act(setup, Action::Reboot(n))?;
         world.act(setup, Action::Recover(n))?;
         world.act(setup, Action::Deadline(n))?;

@@ -19,7 +19,7 @@ use lockkeeper::core::{
 use crate::{
     chances::Luck,
     machine::{Release, image, release},
-    scopes::{Scope, asked, has_staged, search},
+    scopes::{Scope, asked, has_staged, newer_release, search},
     support::{NIGHT, wall},
     world::Rules,
 };
@@ -263,7 +263,7 @@ fn a_slot_taken_without_a_grant_is_found() {
     let wrong = rules(|state, policy, now, event| match &state.phase {
         Phase::Queued { job } if event == Event::Tick => {
             let phase = Phase::Preflight { job: job.clone() };
-            instead(step(state, policy, now, event), phase, Effect::Probe)
+            instead(step(state, policy, now, event), phase, Effect::Preflight)
         }
         _ => step(state, policy, now, event),
     });
@@ -321,6 +321,37 @@ fn a_check_awaited_beyond_the_grant_is_found() {
         Scope { supply: true, start: has_staged(&releases(true, false)), ..Scope::default() };
     let found = found_out(wrong, &scope);
     assert!(found.contains("supply rests while holding"), "{found}");
+}
+
+/// The preflight only looks for blockers, and leaves downloads running.
+fn without_cancelling(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
+    let mut wrong = step(state, policy, now, event);
+    for (_, effect) in &mut wrong.effects {
+        if *effect == Effect::Preflight {
+            *effect = Effect::Probe;
+        }
+    }
+    wrong
+}
+
+#[test]
+fn a_drained_node_that_waits_for_a_download_is_found() {
+    let wrong = Rules { preempts: false, ..rules(without_cancelling) };
+    let found = found_out(wrong, &Scope { supply: true, ..Scope::default() });
+    assert_eq!(found, "web-0 is drained, and apply waits for a download");
+}
+
+#[test]
+fn a_download_that_deletes_the_plan_of_a_drained_node_is_found() {
+    let found = found_out(rules(without_cancelling), &newer_release());
+    assert_eq!(found, "web-0 is drained for a plan that a download deleted");
+}
+
+#[test]
+fn a_recovered_node_that_waits_for_a_download_is_found() {
+    let wrong = Rules { preempts: false, ..Rules::real() };
+    let found = found_out(wrong, &Scope { supply: true, roll_back: false, ..obstacles() });
+    assert_eq!(found, "web-0 is drained, and confirm waits for a download");
 }
 
 #[test]

@@ -62,6 +62,12 @@ pub fn has_staged(releases: &[Release]) -> State {
     state
 }
 
+/// One node with a release staged, which finds a newer one.
+pub fn newer_release() -> Scope {
+    let releases = vec![release(1, false, false), release(2, false, false)];
+    Scope { start: has_staged(&releases), releases, supply: true, ..Scope::default() }
+}
+
 /// A node that an admin has asked for a reboot.
 pub fn asked() -> State {
     let at = now(NIGHT, 0);
@@ -187,6 +193,12 @@ fn one_node_that_is_asked_for_a_reboot_makes_it_once() {
 fn one_node_checks_and_stages_for_itself() {
     let scope = Scope { supply: true, start: quiet(now(NIGHT, 0)), ..Scope::default() };
     holds("one node, checks", Scope { luck: mishaps(), budget: 2, ..scope });
+}
+
+#[test]
+fn one_node_is_never_drained_for_a_download() {
+    let scope = Scope { roll_back: false, sample: 8, ..newer_release() };
+    holds("one node, downloads", Scope { luck: mishaps(), budget: 2, ..scope });
 }
 
 #[test]

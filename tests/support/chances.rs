@@ -60,6 +60,9 @@ pub fn ordinary(world: &World) -> Vec<Action> {
         if machine.busy() {
             actions.push(Action::UnitEnds(n, true));
         }
+        if machine.download.is_some() {
+            actions.push(Action::DownloadEnds(n));
+        }
         if machine.sick {
             actions.push(Action::Recover(n));
         }
@@ -152,7 +155,7 @@ fn troubles(world: &World, n: usize, luck: Luck, actions: &mut Vec<Action>) {
 
 fn obstacles(effect: &Effect) -> &'static [Spoil] {
     match effect {
-        Effect::Probe => &[Spoil::Blocked, Spoil::Unknown, Spoil::Hook],
+        Effect::Probe | Effect::Preflight => &[Spoil::Blocked, Spoil::Unknown, Spoil::Hook],
         Effect::Drain => &[Spoil::Hook],
         Effect::ReadEvidence => &[Spoil::Unknown],
         Effect::Apply(_) | Effect::Undo(_) => &[Spoil::Refused],

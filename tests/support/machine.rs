@@ -31,6 +31,15 @@ pub fn image(version: u32, bad: bool) -> Release {
     Release { plan: support::image(version), reboots: false, bad }
 }
 
+/// Work that holds the executor's lock. It goes on when the agent drops its call or dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Download {
+    /// A check refreshes the package lists.
+    Lists,
+    /// This release is being staged.
+    Release(u32),
+}
+
 /// The machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Machine {
@@ -42,6 +51,10 @@ pub struct Machine {
     pub mono: u64,
     /// The release installed in full.
     pub installed: u32,
+    /// The newest release that was staged. Staging deletes older stages.
+    pub staged: u32,
+    /// A download that the agent no longer waits for.
+    pub download: Option<Download>,
     /// The apply unit runs, for this release. It does not end with the agent.
     pub unit: Option<u32>,
     /// The next boot is for installing this release.
@@ -102,6 +115,8 @@ impl Machine {
             soft: 0,
             mono: 0,
             installed: 0,
+            staged: 0,
+            download: None,
             unit: None,
             ordered: None,
             updating: false,
@@ -158,6 +173,29 @@ impl Machine {
         }
     }
 
+    /// The agent drops the call for `effect`. Of several downloads, the one that deletes the most is modelled.
+    pub fn abandon(&mut self, releases: &[Release], effect: &Effect) {
+        let download = match effect {
+            Effect::Check => Download::Lists,
+            Effect::Stage(plan) => Download::Release(version(releases, plan)),
+            _ => return,
+        };
+        self.download = self.download.max(Some(download));
+    }
+
+    /// The abandoned download ends. False: there is none.
+    pub fn end_download(&mut self) -> bool {
+        if let Some(Download::Release(version)) = self.download {
+            self.staged = version;
+        }
+        self.download.take().is_some()
+    }
+
+    /// Whether a later download has deleted the stage of `plan`.
+    pub fn has_deleted(&self, releases: &[Release], plan: Option<&PlanId>) -> bool {
+        self.staged > 0 && plan.is_some_and(|plan| version(releases, plan) < self.staged)
+    }
+
     /// A unit runs.
     pub fn busy(&self) -> bool {
         self.unit.is_some() || self.undoing
@@ -167,6 +205,7 @@ impl Machine {
     pub fn boots(&mut self, releases: &[Release]) {
         (self.boot, self.soft) = (self.boot + 1, 0);
         self.mono = 10_000;
+        self.download = None;
         self.cut_short |= self.unit.take().is_some() | std::mem::take(&mut self.undoing);
         self.needs_reboot = false;
         self.reboot_pending = false;
@@ -194,6 +233,7 @@ impl Machine {
     /// Userspace starts again; the kernel, its clock, and what only a kernel ends stay.
     pub fn boots_softly(&mut self, helped: bool) {
         self.soft += 1;
+        self.download = None;
         self.needs_reboot &= !helped;
         self.reboot_pending = false;
         self.up = !self.record;
@@ -251,12 +291,10 @@ impl Machine {
     /// Carries out what concerns this machine alone, as it should be. `None`: not yet, or not ours.
     pub fn carry_out(&mut self, releases: &[Release], effect: &Effect) -> Option<Outcome> {
         match effect {
-            Effect::Stage(_) => Some(Outcome::Staged),
-            Effect::Probe => Some(Outcome::Probed {
-                inhibitors: Evidence::No,
-                quorum: Evidence::No,
-                blockers: Vec::new(),
-            }),
+            Effect::Stage(plan) => {
+                self.staged = version(releases, plan);
+                Some(Outcome::Staged)
+            }
             Effect::Drain => {
                 self.draining = true;
                 self.drained = true;
@@ -307,6 +345,8 @@ impl Machine {
                 Some(Outcome::Undrained)
             }
             Effect::Check
+            | Effect::Probe
+            | Effect::Preflight
             | Effect::AcquireSlot { .. }
             | Effect::LeaveQueue
             | Effect::Release

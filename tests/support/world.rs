@@ -2,8 +2,9 @@
 //!
 //! A reboot is requested now and happens later. What an agent ordered may have been carried out, or
 //! not, when its answer is lost or the agent dies. An apply runs on without the agent, and is cut
-//! short by a power cut. Tickets of dead waiters expire. A late write of a dead agent is not modelled
-//! apart from a lost answer: the store takes a write only on the revision that was read.
+//! short by a power cut. So does a download, which holds the executor's lock meanwhile. Tickets of dead
+//! waiters expire. A late write of a dead agent is not modelled apart from a lost answer: the store takes
+//! a write only on the revision that was read.
 #![allow(dead_code)] // each test program uses a part of it
 
 #[path = "world/actions.rs"]
@@ -47,6 +48,8 @@ pub struct Rules {
     pub admit: fn(&Slots, &Holder) -> Result<Slots, Refusal>,
     /// What leaving the queue answers to the question whether a slot is held.
     pub held: fn(bool) -> bool,
+    /// A step of a cycle that needs the executor's lock cancels a download, and does not wait for it.
+    pub preempts: bool,
 }
 
 impl Rules {
@@ -57,6 +60,7 @@ impl Rules {
             resume: lockkeeper::core::cycle::resume::resume,
             admit: |slots, claim| slots.admit(claim, 0),
             held: |held| held,
+            preempts: true,
         }
     }
 }
@@ -154,6 +158,8 @@ pub enum Action {
     SoftReboot(usize, bool),
     /// A reboot that was accepted never comes.
     RebootLost(usize),
+    /// A download ends that the agent no longer waits for.
+    DownloadEnds(usize),
     /// The apply unit ends.
     UnitEnds(usize, bool),
     /// Something on a disturbed node is not healthy, for a while.

@@ -21,6 +21,23 @@ impl Systemd {
         stopped.map(drop).map_err(failed(format!("StopUnit {unit}")))
     }
 
+    /// Stops the running units that match `pattern`, and waits until they have ended. systemd kills a unit after
+    /// its `TimeoutStopSec=`.
+    pub async fn stop_matching(&self, pattern: &str) -> Result<(), SystemdError> {
+        for unit in self.names(&["activating", "active"], &[pattern]).await? {
+            // A transient unit that has just ended is unknown to systemd.
+            if let Err(error) = self.stop(&unit).await
+                && !self.names(&["activating", "active"], &[&unit]).await?.is_empty()
+            {
+                return Err(error);
+            }
+        }
+        while !self.names(&["deactivating"], &[pattern]).await?.is_empty() {
+            sleep(EVERY).await;
+        }
+        Ok(())
+    }
+
     /// Has systemd re-execute itself (`systemctl daemon-reexec`), and waits until it answers
     /// again, at most for `limit`. It keeps its state: no unit notices.
     pub async fn reexecute(&self, limit: Duration) -> Result<(), SystemdError> {

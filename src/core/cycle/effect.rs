@@ -19,6 +19,9 @@ pub enum Effect {
     Stage(PlanId),
     /// Look for what forbids a disturbance now: inhibitors, etcd's quorum, hooks.
     Probe,
+    /// As `Probe`, with the slot held. If nothing blocks the cycle, also cancel the executor's downloads, and then
+    /// confirm that none of them has replaced the staged plan.
+    Preflight,
     /// Queue for a slot and wait for the turn. Runs until granted, or until `LeaveQueue` replaces it.
     AcquireSlot {
         /// Why this node wants to be down.
@@ -73,6 +76,7 @@ impl Effect {
             Self::Check => "check",
             Self::Stage(_) => "stage",
             Self::Probe => "probe",
+            Self::Preflight => "preflight",
             Self::AcquireSlot { .. } => "acquire-slot",
             Self::LeaveQueue => "leave-queue",
             Self::Drain => "drain",

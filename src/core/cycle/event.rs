@@ -97,7 +97,7 @@ pub enum Outcome {
     Staged,
     /// `Check`, `Stage`: not over this connection, which is metered; why it is taken for that.
     Metered(String),
-    /// `Probe` looked.
+    /// `Probe` or `Preflight` looked.
     Probed {
         /// *Yes* = somebody inhibits shutdown.
         inhibitors: Evidence,

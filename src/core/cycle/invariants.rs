@@ -154,6 +154,7 @@ pub fn disturbs_only_while_holding(step: &Step) -> Check {
         Effect::Check
         | Effect::Stage(_)
         | Effect::Probe
+        | Effect::Preflight
         | Effect::AcquireSlot { .. }
         | Effect::LeaveQueue
         | Effect::Record

@@ -1,4 +1,4 @@
-//! Pulling images, beside all else: nothing waits for it, and nothing is decided by it.
+//! Pulling container images in the background. No decision depends on it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +14,14 @@ use crate::{
 
 /// Deadline of pulling all images (a slow registry).
 const PULL: Duration = Duration::from_secs(6 * 3600);
+
+/// How long a node waits for a running pull before it queues for a slot.
+const WAIT_FOR_PULL: Duration = Duration::from_secs(60);
+
+/// A cycle cancels a running pull. This short wait lets it take the images that were found with its packages.
+pub(super) async fn wait_for_pull(context: &Context) {
+    let _ = tokio::time::timeout(WAIT_FOR_PULL, context.pulling.lock()).await;
+}
 
 /// Begins to pull, unless that goes on already; people are shown what has come of it.
 pub(super) fn begin(context: &Context, executor: ExecutorProxy<'static>) {

@@ -4,14 +4,20 @@ use std::{path::Path, time::Duration};
 
 use tracing::{info, warn};
 
-use super::context::{Answer, Context, READY, flushed, still_held};
+use super::{
+    context::{Answer, Context, READY, flushed, still_held},
+    images,
+};
 use crate::{
-    adapters::{alerts, clock, lock::SlotStore, node, power, systemd::Systemd},
+    adapters::{
+        alerts, clock, command::FETCH_UNITS, lock::SlotStore, node, power, systemd::Systemd,
+    },
     config::settings::{Battery, Blockers, Users},
     core::{
         cycle::{
             blocker::{self, Blocker, Kind},
             event::Outcome,
+            gate,
             hook::Point,
             state::Job,
         },
@@ -27,8 +33,7 @@ use crate::{
 /// The last time that logged-in users are told.
 const LAST_CALL: Duration = Duration::from_secs(10);
 
-/// Looks for what forbids a disturbance. `repairs`: it is to finish packages that are half installed.
-/// `scheduled`: there are windows or freezes.
+/// Looks for blockers before the node queues for a slot.
 pub(super) async fn probe(
     context: Context,
     wish: Blockers,
@@ -36,23 +41,74 @@ pub(super) async fn probe(
     repairs: bool,
     scheduled: bool,
 ) -> Answer {
+    if job.as_ref().is_some_and(|job| !job.now) {
+        images::wait_for_pull(&context).await;
+    }
+    find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await
+}
+
+/// Looks for blockers with the slot held. Downloads are cancelled only if the cycle would otherwise go on.
+pub(super) async fn preflight(
+    context: Context,
+    wish: Blockers,
+    job: Option<Job>,
+    repairs: bool,
+    scheduled: bool,
+) -> Answer {
+    let mut outcome = find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await?;
+    if let (Outcome::Probed { inhibitors, quorum, blockers }, Some(job)) = (&mut outcome, &job)
+        && gate::clear(inhibitors, quorum).is_ok()
+        && blocker::clear(job, blockers).is_ok()
+    {
+        blockers.push(Blocker::new(Kind::Work, cancel_downloads(&context).await?));
+        // A download that ended just now has replaced the staged plan.
+        blockers.push(refusal(&context, job).await);
+    }
+    Ok(outcome)
+}
+
+/// Cancels the executor's downloads. *Yes* means that one is still running.
+async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
+    let executor = context.executor().await?;
+    match tokio::time::timeout(QUICK, executor.cancel_downloads()).await {
+        Ok(Ok(())) => Ok(Evidence::No),
+        // An executor from before an upgrade cannot cancel, so the cycle waits.
+        Ok(Err(error)) if is_unknown(&error) => {
+            Ok(Systemd::new(context.bus.clone()).busy(&[FETCH_UNITS.to_owned()]).await)
+        }
+        Ok(Err(error)) => Err(format!("downloads cannot be cancelled: {}", said(&error))),
+        Err(_) => {
+            let reason = "staging was cancelled, and has not stopped yet".to_owned();
+            Ok(Evidence::Yes { reasons: vec![reason] })
+        }
+    }
+}
+
+/// Looks for what forbids a disturbance. `repairs`: it is to finish packages that are half installed.
+/// `scheduled`: there are windows or freezes.
+async fn find_blockers(
+    context: &Context,
+    wish: &Blockers,
+    job: Option<&Job>,
+    repairs: bool,
+    scheduled: bool,
+) -> Answer {
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.inhibitors().await;
-    let mut blockers = blockers(&systemd, &wish).await;
+    let mut blockers = blockers(&systemd, wish).await;
     blockers.extend(match context.packages().await {
         Ok(seen) => seen.blockers(repairs).to_vec(),
         Err(why) => vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why })],
     });
-    blockers.push(Blocker::new(Kind::Work, at_work(&context).await));
+    blockers.push(Blocker::new(Kind::Work, at_work(context).await));
     let uptime = clock::since_boot();
     if scheduled && uptime < blocker::CLOCK_WAIT {
         blockers.push(Blocker::clock(uptime, systemd.clock_synchronised().await.unwrap_or(false)));
     }
-    if let Some(job) = &job {
-        let kind = if job.plan.is_some() { Kind::Plan } else { Kind::Trial };
-        blockers.push(Blocker::new(kind, refused(&context, job.plan.as_ref()).await));
+    if let Some(job) = job {
+        blockers.push(refusal(context, job).await);
     }
-    let may = job.is_none_or(|job| blocker::clear(&job, &blockers).is_ok());
+    let may = job.is_none_or(|job| blocker::clear(job, &blockers).is_ok());
     // Last, and only where nothing else is against it: they may have work to do.
     if inhibitors == Evidence::No
         && may
@@ -68,17 +124,19 @@ pub(super) async fn probe(
 }
 
 /// Whether the executor would refuse a plan, or else a reboot: better known before the node is drained for it.
-async fn refused(context: &Context, plan: Option<&PlanId>) -> Evidence {
-    let plan = plan.map_or("", PlanId::as_str);
+async fn refusal(context: &Context, job: &Job) -> Blocker {
+    let kind = if job.plan.is_some() { Kind::Plan } else { Kind::Trial };
+    let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let said = async {
         let executor = context.executor().await?;
         parse::<Option<String>>(&within(QUICK, executor.against(plan)).await?)
     };
-    match said.await {
+    let evidence = match said.await {
         Ok(None) => Evidence::No,
         Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
         Err(why) => Evidence::Unknown { why },
-    }
+    };
+    Blocker::new(kind, evidence)
 }
 
 /// What would be cut off. An executor from before an upgrade may not know.

@@ -143,6 +143,9 @@ impl Runner {
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
         };
+        if !state.may_check() {
+            self.abort_supply();
+        }
         let word = effect.word();
         match effect {
             Effect::AcquireSlot { reason, release } => {
@@ -158,13 +161,21 @@ impl Runner {
                 let image = staging::image(state, &plan);
                 self.spawn(word, id, staging::stage(context, plan, image));
             }
-            Effect::Probe => {
+            Effect::Probe | Effect::Preflight => {
                 let job = state.phase.job().cloned();
                 let repairs = job.as_ref().is_some_and(|job| gate::repairs(state, job));
                 let wish = settings.blockers.clone();
                 let schedule = &settings.schedule;
                 let scheduled = !(schedule.windows.is_empty() && schedule.freezes.is_empty());
-                self.spawn(word, id, leaving::probe(context, wish, job, repairs, scheduled));
+                if effect == Effect::Probe {
+                    self.spawn(word, id, leaving::probe(context, wish, job, repairs, scheduled));
+                } else {
+                    self.spawn(
+                        word,
+                        id,
+                        leaving::preflight(context, wish, job, repairs, scheduled),
+                    );
+                }
             }
             Effect::Drain => {
                 let notice = settings.blockers.clone();
@@ -201,6 +212,17 @@ impl Runner {
                 self.spawn(word, id, release(context, settings.lock.settle, was_down));
             }
             Effect::Halt(halt) => self.spawn(word, id, publish_halt(context, halt)),
+        }
+    }
+
+    /// Ends the tasks that check and stage, so that they start no download during a cycle. This also closes the
+    /// pipe through which the executor receives an image.
+    fn abort_supply(&mut self) {
+        for word in ["check", "stage"] {
+            if let Some(task) = self.running.remove(word).filter(|task| !task.is_finished()) {
+                task.abort();
+                let _ = self.inputs.send(Input::Progress(None));
+            }
         }
     }
 

@@ -1,5 +1,5 @@
 //! Pulling images, and recreating containers from them.
 
-mod moving;
+pub(super) mod moving;
 pub mod pull;
 pub mod recreate;

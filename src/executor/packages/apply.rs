@@ -63,6 +63,9 @@ pub fn against(
         return follows.map_or(Ok(None), |places| channel::against(places, layout, id, now));
     }
     let short = id.short();
+    if !layout.plan(id).exists() {
+        return Ok(Some(format!("plan {short} is not staged: a newer plan may have replaced it")));
+    }
     Ok(Some(format!(
         "plan {short} was not chosen by the rules in force (after a change of the configuration: \
          systemctl reload lockkeeperd)"

@@ -4,7 +4,7 @@ use crate::{
     adapters::{
         layout::Layout,
         package_manager,
-        packages::{self, PackageError},
+        packages::{self, PackageError, plans},
     },
     config::settings::{Snapshot, WithoutWayBack},
     core::packages::plan::PlanId,
@@ -30,4 +30,12 @@ pub async fn arrange(layout: &Layout, id: &PlanId, choice: Snapshot) -> Result<(
         manager.clear(id)?;
     }
     arranged
+}
+
+/// Frees the disk space that a cancelled staging has taken. A complete stage is kept.
+pub fn discard_partial(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    if plans::is_staged(layout, id) || plans::is_needed(layout, id) {
+        return Ok(());
+    }
+    package_manager::of(layout)?.clear(id)
 }

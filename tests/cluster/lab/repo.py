@@ -15,6 +15,7 @@ import itertools
 import os
 import shutil
 import threading
+import time
 from email.utils import formatdate
 from pathlib import Path
 
@@ -78,7 +79,7 @@ class Repo:
         self._gpg.mkdir(mode=0o700)
         self._key("archive")
         self._url = f"http://{network.address}:{port}" if network else ""
-        self._trouble: dict[str, str | None] = {"name": None}
+        self._trouble: dict[str, str | None] = {"name": None, "stall": None}
         self._server = network and _serve(self._tree, network, port, self.index_requests, self._trouble)
 
     def close(self) -> None:
@@ -177,6 +178,10 @@ class Repo:
     def hang_up_on(self, name: str | None) -> None:
         """Whoever downloads this package gets half of it, and then nothing; `None`: nobody any more."""
         self._trouble["name"] = name
+
+    def stall(self, name: str | None) -> None:
+        """Requests for this package get no response; `None`: they are answered again."""
+        self._trouble["stall"] = name
 
     def _deb(self, name: str, version: str) -> Path:
         return self._tree / "pool" / f"{name}_{version}_all.deb"
@@ -316,6 +321,8 @@ def _serve(
             if self.path.endswith("/InRelease"):
                 index_requests.append(self.client_address[0])
             del self.headers["If-Modified-Since"]  # a second is too coarse for us
+            while trouble["stall"] and f"/{trouble['stall']}_" in self.path:
+                time.sleep(0.1)
             name = trouble["name"]
             if name and self.path.rsplit("/", 1)[-1].startswith(f"{name}_"):
                 return self._hang_up()

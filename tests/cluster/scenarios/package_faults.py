@@ -128,7 +128,7 @@ def scenario(lab: Lab) -> None:
     case.configure("off")
     for story in (
         held, denied, not_an_origin, conflicting, conffile_changed, missing, corrupted, expired,
-        hung_up_on, failing_hook, locked, full_at_unpack, failing_postinst, failing_prerm,
+        hung_up_on, endless_download, failing_hook, locked, full_at_unpack, failing_postinst, failing_prerm,
     ):
         story(case)
         lab.say(f"{story.__name__}: as documented")
@@ -238,6 +238,34 @@ def hung_up_on(case: Case) -> None:
     assert "lab-b" in said, said
     case.unchanged()
     case.lab.repo.hang_up_on(None)
+    case.updated()
+
+
+def endless_download(case: Case) -> None:
+    """A newer plan is still downloading when the cycle begins, for an agent that has restarted since: the download is
+    cancelled, and the staged plan is installed.
+    """
+    node, repo = case.node, case.lab.repo
+
+    def downloads() -> str:
+        return node.enter("systemctl", "list-units", "--no-legend", "--state=running", "lockkeeper-fetch-*").stdout
+
+    node.write("/etc/apt/apt.conf.d/90timeout", 'Acquire::http::Timeout "3600";\n')
+    case.configure("off")
+    case.offer()
+    assert not case.check()
+    staged = case.next
+    case.number += 1
+    repo.stall("lab-b")
+    case.offer()
+    node.run("systemd-run", "--collect", "rebootctl", "check")
+    until("the newer plan is downloading", lambda: " download " in downloads(), 30)
+    unit = downloads().split()[0]
+    node.run("systemctl", "restart", "lockkeeperd.service")
+    case.configure()
+    until("the staged plan is installed", lambda: on(node, staged, PACKAGES) and node.phase() == "steady", 30, 0.2, node.explain)
+    assert unit not in downloads(), downloads()
+    repo.stall(None)
     case.updated()
 
 

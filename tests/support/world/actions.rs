@@ -22,7 +22,7 @@ impl World {
         let happened = self.happens(setup, action)?;
         if happened {
             self.lowered &= self.slots.holders.len() > self.slots.max as usize;
-            self.keeps_promises()?;
+            self.keeps_promises(setup)?;
         }
         Ok(happened)
     }
@@ -30,7 +30,7 @@ impl World {
     pub(super) fn happens(&mut self, setup: &Setup, action: Action) -> Outcomes<bool> {
         match action {
             Action::Start(n) => return self.start(setup, n),
-            Action::Carry(n, id) => return Ok(self.carry(setup, n, id)),
+            Action::Carry(n, id) => return self.carry(setup, n, id),
             Action::Spoil(n, id, how) => return Ok(self.spoil(setup, n, id, how)),
             Action::Deliver(n, id) => return self.deliver(setup, n, id, 0),
             Action::DeliverLate(n, id) => return self.deliver(setup, n, id, normal::LATE),
@@ -48,6 +48,11 @@ impl World {
             Action::SoftReboot(n, helped) => return self.soft_reboot(setup, n, helped),
             Action::RebootLost(n) => {
                 return Ok(std::mem::take(&mut self.machine(n).reboot_pending));
+            }
+            Action::DownloadEnds(n) => {
+                return Ok(
+                    self.nodes[n].machine.download.is_some() && self.machine(n).end_download()
+                );
             }
             Action::UnitEnds(n, well) => {
                 let running = self.nodes[n].machine.busy();
@@ -117,11 +122,11 @@ impl World {
     }
 
     pub(super) fn boots(&mut self, setup: &Setup, n: usize) {
+        self.crash(setup, n);
         self.machine(n).boots(&setup.releases);
         if !setup.finite {
             self.wall += 10;
         }
-        self.crash(setup, n);
         if setup.finite {
             normal::boot(self.node(n));
         }
@@ -132,6 +137,7 @@ impl World {
         if !self.nodes[n].agent.alive {
             return false;
         }
+        self.node(n).abandon_downloads(setup);
         let agent = &mut self.node(n).agent;
         agent.alive = false;
         agent.flight.clear();
@@ -189,10 +195,10 @@ impl World {
         if full || node.machine.trying || !node.machine.needs_reboot || !self.reboot_comes(n)? {
             return Ok(false);
         }
+        self.crash(setup, n);
         let machine = self.machine(n);
         machine.down = true;
         machine.boots_softly(helped);
-        self.crash(setup, n);
         Ok(true)
     }
 

@@ -13,12 +13,22 @@ use lockkeeper::core::{
     time::Now,
 };
 
-use super::{Flight, Outcomes, Setup, Violation, World, name, violation};
+use super::{Flight, Node, Outcomes, Setup, Violation, World, name, violation};
 use crate::{
     machine::version,
     normal,
     support::{self, is_supply},
 };
+
+impl Node {
+    /// The agent drops its unanswered calls to check and to stage. The executor goes on with them.
+    pub(super) fn abandon_downloads(&mut self, setup: &Setup) {
+        let unanswered = |flight: &mut Flight| is_supply(&flight.effect) && flight.answer.is_none();
+        for flight in self.agent.flight.extract_if(.., unanswered) {
+            self.machine.abandon(&setup.releases, &flight.effect);
+        }
+    }
+}
 
 impl World {
     /// Gives an event to an agent. True: it was not ignored.
@@ -54,6 +64,9 @@ impl World {
         let finite = setup.finite;
         let node = self.node(n);
         for (id, effect) in step.effects {
+            if is_supply(&effect) || !step.state.may_check() {
+                node.abandon_downloads(setup);
+            }
             let agent = &mut node.agent;
             if let (Effect::Apply(plan), Phase::Applying { orders: 1, .. }) =
                 (&effect, &step.state.phase)

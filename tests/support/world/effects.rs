@@ -2,6 +2,7 @@
 
 use lockkeeper::core::{
     cycle::{
+        blocker::{Blocker, Kind},
         effect::{Effect, EffectId},
         event::{Again, Event, Outcome},
     },
@@ -9,7 +10,7 @@ use lockkeeper::core::{
     workloads::health::Evidence,
 };
 
-use super::{Flight, Outcomes, Setup, Spoil, World, name};
+use super::{Flight, Outcomes, Setup, Spoil, World, name, violation};
 use crate::{
     machine::{version, version_installed},
     normal,
@@ -29,20 +30,21 @@ impl World {
     }
 
     /// Carries an effect out. False: there is nothing to be done now.
-    pub(super) fn carry(&mut self, setup: &Setup, n: usize, id: EffectId) -> bool {
+    pub(super) fn carry(&mut self, setup: &Setup, n: usize, id: EffectId) -> Outcomes<bool> {
         let Some(Flight { effect, answer: None, .. }) = self.flight(n, id).cloned() else {
-            return false;
+            return Ok(false);
         };
         let stored = matches!(
             effect,
             Effect::AcquireSlot { .. } | Effect::LeaveQueue | Effect::Release | Effect::Halt(_)
         );
-        if stored && !self.store_up {
-            return false;
+        if (stored && !self.store_up) || self.waits_for_download(setup, n, &effect)? {
+            return Ok(false);
         }
         let outcome = match &effect {
             Effect::Check => Some(self.check(setup, n)),
-            Effect::AcquireSlot { .. } => return self.acquire(setup, n, id),
+            Effect::Probe | Effect::Preflight => Some(self.probe(setup, n)),
+            Effect::AcquireSlot { .. } => return Ok(self.acquire(setup, n, id)),
             Effect::LeaveQueue => {
                 self.queue.retain(|waiter| *waiter != n);
                 let held = (setup.rules.held)(self.holds(n));
@@ -66,14 +68,50 @@ impl World {
             Effect::Apply(_) | Effect::Finish(_) | Effect::Undo(_)
                 if self.nodes[n].machine.busy() =>
             {
-                return false;
+                return Ok(false);
             }
             local => self.machine(n).carry_out(&setup.releases, local),
         };
         if let Some(outcome) = outcome {
             self.answer(n, id, outcome);
         }
-        true
+        Ok(true)
+    }
+
+    /// The executor's lock: `effect` waits for a running download, cancels it, or does not need the lock.
+    fn waits_for_download(&mut self, setup: &Setup, n: usize, effect: &Effect) -> Outcomes<bool> {
+        if self.nodes[n].machine.download.is_none() {
+            return Ok(false);
+        }
+        match effect {
+            Effect::Check | Effect::Stage(_) => return Ok(true),
+            Effect::Preflight => self.machine(n).download = None,
+            Effect::Apply(_)
+            | Effect::ApplyAtBoot { .. }
+            | Effect::Finish(_)
+            | Effect::Undo(_)
+            | Effect::Repair
+            | Effect::Confirm(_) => {
+                if !setup.rules.preempts {
+                    let text = format!("is drained, and {} waits for a download", effect.word());
+                    return violation(format!("{} {text}", name(n)));
+                }
+                self.machine(n).download = None;
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
+    fn probe(&self, setup: &Setup, n: usize) -> Outcome {
+        let node = &self.nodes[n];
+        let plan = node.agent.state.phase.job().and_then(|job| job.plan.as_ref());
+        let mut blockers = Vec::new();
+        if node.machine.has_deleted(&setup.releases, plan) {
+            let reasons = vec!["not staged".to_owned()];
+            blockers.push(Blocker::new(Kind::Plan, Evidence::Yes { reasons }));
+        }
+        Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
     }
 
     pub(super) fn check(&self, setup: &Setup, n: usize) -> Outcome {
@@ -135,9 +173,13 @@ impl World {
             }
             (Spoil::Undone, _, None) => {
                 self.machine(n).drained |= effect == Effect::Drain;
+                // The call may have timed out.
+                self.machine(n).abandon(&setup.releases, &effect);
                 Outcome::Failed(text())
             }
-            (Spoil::Hook, Effect::Probe | Effect::Reboot(_), None) => Outcome::HookFailed(text()),
+            (Spoil::Hook, Effect::Probe | Effect::Preflight | Effect::Reboot(_), None) => {
+                Outcome::HookFailed(text())
+            }
             (Spoil::Hook, Effect::Drain, None) => {
                 // The hooks before it have done their part.
                 (self.machine(n).draining, self.machine(n).drained) = (true, true);
@@ -158,10 +200,10 @@ impl World {
                 Outcome::RebootRefused(text())
             }
             (Spoil::Unready, Effect::ApplyAtBoot { .. }, None) => Outcome::ApplyRefused(text()),
-            (Spoil::Blocked, Effect::Probe, None) => {
+            (Spoil::Blocked, Effect::Probe | Effect::Preflight, None) => {
                 Outcome::Probed { inhibitors: Evidence::No, quorum: yes(), blockers: Vec::new() }
             }
-            (Spoil::Unknown, Effect::Probe, None) => Outcome::Probed {
+            (Spoil::Unknown, Effect::Probe | Effect::Preflight, None) => Outcome::Probed {
                 inhibitors: unknown(),
                 quorum: Evidence::No,
                 blockers: Vec::new(),

@@ -8,7 +8,7 @@ use super::{Action, Outcomes, Setup, Violation, World, name, violation};
 
 impl World {
     /// The promises about all nodes together.
-    pub(super) fn keeps_promises(&self) -> Outcomes<()> {
+    pub(super) fn keeps_promises(&self, setup: &Setup) -> Outcomes<()> {
         let nodes = || (0..self.nodes.len()).map(|n| (n, &self.nodes[n].machine));
         let down: BTreeSet<String> = nodes()
             .filter(|(_, machine)| (machine.down || machine.draining) && !machine.forced)
@@ -24,6 +24,14 @@ impl World {
             let held = node.agent.state.phase.held().is_some();
             if node.machine.drained && !held {
                 return violation(format!("{} is still drained", name(n)));
+            }
+            if let Phase::Draining { job } | Phase::Recording { job } = &node.agent.state.phase
+                && node.machine.has_deleted(&setup.releases, job.plan.as_ref())
+            {
+                return violation(format!(
+                    "{} is drained for a plan that a download deleted",
+                    name(n)
+                ));
             }
             if node.machine.trying && !held && !node.machine.forced {
                 return violation(format!("{} runs what was never confirmed", name(n)));

@@ -78,7 +78,8 @@ impl Machine<'_> {
         let repairs = self.state.phase.job().is_some_and(|job| gate::repairs(&self.state, job));
         match &mut self.state.phase {
             Phase::Steady | Phase::Running { .. } => None,
-            Phase::Probing { .. } | Phase::Preflight { .. } => Some(Effect::Probe),
+            Phase::Probing { .. } => Some(Effect::Probe),
+            Phase::Preflight { .. } => Some(Effect::Preflight),
             Phase::Queued { job } => {
                 Some(Effect::AcquireSlot { reason: job.reason.clone(), release: job.plan.clone() })
             }

@@ -4,9 +4,6 @@
 //! What is to be changed is written down before anything is, and each change before it is begun. What was
 //! cut off is rolled back, and taken in the next cycle.
 
-use std::time::Duration;
-
-use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use self::prospects::{Around, fates};
@@ -34,8 +31,6 @@ pub(crate) mod journal;
 mod prospects;
 mod take;
 
-/// So long a pull that is under way is waited for.
-const PULLING: Duration = Duration::from_secs(60);
 /// Why an image is denied that was healthy itself.
 const WITH_IT: &str = "the update it was taken with has failed";
 
@@ -49,10 +44,7 @@ pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadErr
         if read(context)?.changes.is_empty() {
             return Ok(Vec::new());
         }
-        let Ok(_turn) = timeout(PULLING, context.moving.lock()).await else {
-            warn!("images are being pulled: what was taken is not looked at now");
-            return Ok(Vec::new());
-        };
+        let _turn = context.moving.preempt().await;
         moving::settle(context).await?;
         let mut work = Work::new(context, &record, read(context)?).await?;
         work.finish().await?;
@@ -63,10 +55,7 @@ pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadErr
     if rules.containers.update.is_empty() && read(context)?.changes.is_empty() {
         return Ok(Vec::new());
     }
-    let Ok(_turn) = timeout(PULLING, context.moving.lock()).await else {
-        info!("images are being pulled: no container is recreated in this cycle");
-        return Ok(Vec::new());
-    };
+    let _turn = context.moving.preempt().await;
     moving::settle(context).await?;
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
@@ -156,11 +145,14 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
         return Ok(Vec::new());
     }
-    // While images are pulled nothing was taken, and nothing that is to be rolled back waits for them.
-    let Ok(_turn) = timeout(PULLING, context.moving.lock()).await else {
-        warn!("images are being pulled: what was taken is not looked at now");
-        return Ok(journal.failing(failed));
+    // A failed machine is polled often. Its pull is cancelled only if a container may need a rollback.
+    let is_taken = |change: &Change| matches!(change.step, Step::Taken { .. });
+    let turn = if !begun || journal.changes.iter().any(is_taken) {
+        Some(context.moving.preempt().await)
+    } else {
+        context.moving.try_lock()
     };
+    let Some(_turn) = turn else { return Ok(journal.failing(failed)) };
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     if !begun {
@@ -172,8 +164,7 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
     }
     for at in 0..work.journal.changes.len() {
         let why = if failed { Some(WITH_IT.to_owned()) } else { work.wrong(at).await };
-        let taken = matches!(work.journal.changes[at].step, Step::Taken { .. });
-        if let Some(why) = why.filter(|_| taken) {
+        if let Some(why) = why.filter(|_| is_taken(&work.journal.changes[at])) {
             work.go_back(at, Some(why)).await?;
         }
     }
@@ -183,7 +174,7 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
 /// The node is well: what was taken is what it has now.
 pub fn settle(context: &Context) -> Result<(), WorkloadError> {
     // While images are pulled nothing was taken.
-    let Ok(_turn) = context.moving.try_lock() else { return Ok(()) };
+    let Some(_turn) = context.moving.try_lock() else { return Ok(()) };
     let mut journal = read(context)?;
     if journal.settle() {
         write(context, &journal)?;
