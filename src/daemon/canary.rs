@@ -1,7 +1,6 @@
 //! The canary's and the follower's part in a check; what is allowed is decided in `core::packages::canary`.
 
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -9,9 +8,7 @@ use std::{
 use tracing::warn;
 
 use crate::{
-    adapters::{
-        clock, layout::Layout, lock::SlotStore, package_manager, state_file, systemd::Systemd,
-    },
+    adapters::{clock, layout::Layout, lock::SlotStore, package_manager, state_file},
     config::settings::Canary,
     core::{
         cycle::verdict::Verdict,
@@ -28,40 +25,15 @@ pub(super) struct Told(Arc<Mutex<Option<News>>>);
 type News = (Vec<String>, Verified, u64);
 
 impl Told {
-    /// Tells the followers of `groups` what is installed here, if that is news and no unit has
-    /// failed. Called while nothing is being changed. What cannot be told now is told with the next
-    /// check.
+    /// Publishes `verified` for the followers of `groups`, unless it is there already.
     pub(super) async fn tell(
         &self,
         store: &SlotStore,
-        systemd: &Systemd,
         groups: &[String],
-        (node, name): (&str, &str),
-        losses: u64,
-    ) {
-        if let Err(why) = self.try_to_tell(store, systemd, groups, (node, name), losses).await {
-            warn!("followers are not told what was verified here: {why}");
-        }
-    }
-
-    async fn try_to_tell(
-        &self,
-        store: &SlotStore,
-        systemd: &Systemd,
-        groups: &[String],
-        (node, name): (&str, &str),
+        node: &str,
+        verified: Verified,
         losses: u64,
     ) -> Result<(), String> {
-        let state = systemd.state().await.map_err(|error| chain(&error))?;
-        if state != "running" {
-            return Err(format!("systemd is {state}"));
-        }
-        let verified = Verified {
-            schema: SCHEMA,
-            name: name.to_owned(),
-            // Only the package manager's record is read.
-            packages: packages(&Layout::system(Path::new("/nonexistent"))).await?,
-        };
         let news = (groups.to_vec(), verified, losses);
         if self.last().as_ref() == Some(&news) {
             return Ok(());
@@ -79,10 +51,32 @@ impl Told {
     }
 }
 
-/// Everything installed, `name:arch` and version. A node with a broken package has verified nothing.
-async fn packages(layout: &Layout) -> Result<BTreeMap<String, String>, String> {
-    let manager = package_manager::of(layout).map_err(|error| chain(&error))?;
-    manager.installed().await.map_err(|error| chain(&error))
+/// Updates this canary's record under `state` with the installed packages, and returns it. `None` until the
+/// canary has been `healthy` once. A broken package is an error.
+pub(super) async fn update_verified(
+    state: &Path,
+    name: &str,
+    healthy: bool,
+) -> Result<Option<Verified>, String> {
+    let file = state.join("verified.json");
+    let before = state_file::read::<Verified>(&file, SCHEMA).unwrap_or_else(|error| {
+        warn!("the versions that this canary verified earlier are lost: {}", chain(&error));
+        None
+    });
+    if before.is_none() && !healthy {
+        return Ok(None);
+    }
+    // Only the package manager's record is read.
+    let layout = Layout::system(Path::new("/nonexistent"));
+    let manager = package_manager::of(&layout).map_err(|error| chain(&error))?;
+    let installed = manager.installed().await.map_err(|error| chain(&error))?;
+    let mut verified = before.clone().unwrap_or_else(|| Verified::new(name));
+    name.clone_into(&mut verified.name);
+    verified.update(installed, healthy, |version, than| manager.is_newer(version, than));
+    if before.as_ref() != Some(&verified) {
+        state_file::write(&file, &verified).map_err(|error| chain(&error))?;
+    }
+    Ok(Some(verified))
 }
 
 /// What the canary group allows now, and a verdict if it is silent; `None` when none is followed. What it has

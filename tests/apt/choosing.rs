@@ -3,7 +3,7 @@
 use lockkeeper::{
     config::settings::{NewDependencies, Packages, Phased},
     core::packages::{
-        canary::{Ripe, SCHEMA, Soaking, Verified},
+        canary::{Ripe, Soaking, Verified},
         choice::{KeptBack, Origins},
     },
     dbus::executor::CheckReport,
@@ -367,7 +367,7 @@ async fn a_follower_takes_only_what_the_canary_has_verified() {
 
     let packages = [("lib:all", "1.2"), ("own:all", "1.5")];
     let packages = packages.map(|(package, version)| (package.to_owned(), version.to_owned()));
-    let verified = Verified { schema: SCHEMA, name: "c".to_owned(), packages: packages.into() };
+    let verified = Verified { packages: packages.into(), ..Verified::new("c") };
     let mut soaking = Soaking::new("canary");
     soaking.look([&verified], jiff::Timestamp::UNIX_EPOCH);
     let ripe = soaking.ripe(std::time::Duration::ZERO, jiff::Timestamp::UNIX_EPOCH);

@@ -16,6 +16,7 @@ mod descriptions;
 #[path = "../support/disk.rs"]
 mod disk;
 mod evidence;
+mod followers;
 mod hardships;
 mod hooks;
 mod interruptions;

@@ -128,12 +128,16 @@ fn idle_cases() -> Vec<Case> {
     let mut full = checked.clone();
     let why = Objection::new(Code::Space, "/boot has no room for it");
     full.supply.kept_back = vec![KeptBack { why, ..too_new() }];
+    let mut behind = checked.clone();
+    let why = Objection::new(Code::Canary, "no node of canary has verified 13.8");
+    behind.supply.kept_back = vec![KeptBack { why, ..too_new() }];
     let mut holed = checked.clone();
     let why = Objection::new(Code::Removes, "it would have php7 removed");
     holed.supply.kept_back = vec![KeptBack { why, security: true, ..too_new() }];
     holed.supply.hole_since = Some(wall(NIGHT));
     vec![
         case("security-waits", "php7", holed),
+        case("canary-waits", "base-files waits: no node of canary", behind),
         case("packages-broken", "lab-a", broken),
         case("new-release", "bookworm to trixie", upgraded),
         case("no-room", "/boot has no room", full),
@@ -375,7 +379,7 @@ fn the_manual_lists_exactly_the_words_there_are() {
 const ORDINARY: &str = "not-checked up-to-date rules-changed checking staging reboot-too-soon ready strategy-off \
                         window-closed window-too-short frozen spread queued probing leaving preflight draining \
                         recording applying deciding rebooting restoring verifying not-healthy still-starting \
-                        confirming returning releasing undoing";
+                        canary-waits confirming returning releasing undoing";
 
 /// What `doctor` makes of the machine whose agent says `explanation`.
 fn doctor(explanation: Explanation, at: Now) -> Vec<Finding> {

@@ -9,14 +9,14 @@ use lockkeeper::{
         etcd::{Access, EtcdStore},
         local::LocalStore,
     },
-    core::packages::canary::{SCHEMA, Verified},
+    core::packages::canary::Verified,
 };
 
 use crate::{bench::PREFIX, etcd::Cluster};
 
 fn verified(name: &str, version: &str) -> Verified {
     let packages = BTreeMap::from([("bash:amd64".to_owned(), version.to_owned())]);
-    Verified { schema: SCHEMA, name: name.to_owned(), packages }
+    Verified { packages, ..Verified::new(name) }
 }
 
 fn store(etcd: &Cluster) -> SlotStore {

@@ -36,7 +36,8 @@ pub struct Explanation {
 impl Explanation {
     /// Adds what is known apart from the state. Behind a silent canary, no machine is up to date.
     pub fn add(&mut self, note: Verdict) {
-        if note.is(Word::CanarySilent) && self.verdict.is(Word::UpToDate) {
+        let idle = self.verdict.is(Word::UpToDate) || self.verdict.is(Word::CanaryWaits);
+        if note.is(Word::CanarySilent) && idle {
             self.verdict = note;
         } else {
             self.also.push(note);
@@ -247,6 +248,9 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(hole) = hole(state) {
         return hole;
     }
+    if let Some(behind) = behind_canary(state) {
+        return behind;
+    }
     match state.supply.last_ok {
         // What there is to say about a reboot stands beside it.
         Some(at) if useless_reboot(state).is_some() || reboot_unknown(state).is_some() => {
@@ -445,14 +449,23 @@ fn upgrade(state: &State) -> Option<Verdict> {
 
 /// Updates stay behind until somebody makes room.
 fn no_room(state: &State) -> Option<Verdict> {
-    let mut kept = state.supply.kept_back.iter().filter(|kept| kept.why.code == Code::Space);
+    Some(Verdict::new(Word::NoRoom, describe_kept_back(state, &Code::Space)?))
+}
+
+/// Updates that the canary group has not verified, or not for long enough.
+fn behind_canary(state: &State) -> Option<Verdict> {
+    Some(Verdict::new(Word::CanaryWaits, describe_kept_back(state, &Code::Canary)?))
+}
+
+/// Names the first update that is kept back with `code`, and counts the others.
+fn describe_kept_back(state: &State, code: &Code) -> Option<String> {
+    let mut kept = state.supply.kept_back.iter().filter(|kept| kept.why.code == *code);
     let first = kept.next()?;
     let more = match kept.count() {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
-    let text = format!("the update of {}{more} waits: {}", first.name, first.why.text);
-    Some(Verdict::new(Word::NoRoom, text))
+    Some(format!("the update of {}{more} waits: {}", first.name, first.why.text))
 }
 
 /// Security updates that somebody has to do something for.

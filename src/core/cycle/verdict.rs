@@ -58,6 +58,7 @@ words! {
     UpdateWaits = "update-waits", Soon;
     SecurityWaits = "security-waits", Soon;
     CheckSlow = "check-slow", Soon;
+    CanaryWaits = "canary-waits", None;
     CanarySilent = "canary-silent", Soon;
     DiskFull = "disk-full", Now;
     SourceSilent = "source-silent", Later;

@@ -1,9 +1,9 @@
 //! Follow the canary: take only what another group of nodes has tried, some time ago.
 //!
 //! A node of the canary group publishes what it has installed once it has proved itself healthy with
-//! it ([`Verified`]). A follower may install a version of a package when some canary has it, and has
-//! had it for the soak time; that time is the follower's own since it first saw the version there
-//! ([`Soaking`]), so no clocks are compared.
+//! it ([`Verified`]). A follower may install a version of a package when some canary has verified it,
+//! has not rolled it back, and the soak time has passed. That time is the follower's own since it first
+//! saw the version there ([`Soaking`]), so no clocks are compared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,9 @@ use crate::core::cycle::verdict::{Verdict, Word};
 /// Format of [`Verified`] and [`Soaking`].
 pub const SCHEMA: u32 = 1;
 
+/// The most versions in [`Verified::superseded`]: about 60 kB in etcd, and months of a distribution's updates.
+const MAX_SUPERSEDED: usize = 1000;
+
 /// What one canary has installed and is healthy with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
@@ -27,6 +30,57 @@ pub struct Verified {
     pub name: String,
     /// Version by `name:arch`.
     pub packages: BTreeMap<String, String>,
+    /// `name:arch` and version that the canary was healthy with until an upgrade replaced it, oldest first.
+    /// Older agents neither write nor read this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<(String, String)>,
+}
+
+impl Verified {
+    /// The record of a canary that has verified nothing.
+    #[must_use]
+    pub fn new(name: &str) -> Self {
+        let (packages, superseded) = Default::default();
+        Self { schema: SCHEMA, name: name.to_owned(), packages, superseded }
+    }
+
+    /// Updates the record with the `installed` versions. A downgrade withdraws every newer version of its package.
+    /// New versions are added only if the canary is `healthy`.
+    pub fn update(
+        &mut self,
+        installed: BTreeMap<String, String>,
+        healthy: bool,
+        is_newer: impl Fn(&str, &str) -> bool,
+    ) {
+        let rolled_back = |package: &String, version: &str| {
+            installed.get(package).is_some_and(|current| is_newer(version, current))
+        };
+        self.packages.retain(|package, version| !rolled_back(package, version));
+        self.superseded.retain(|(package, version)| !rolled_back(package, version));
+        if !healthy {
+            return;
+        }
+        let upgraded = |package: &String, version: &str| {
+            installed.get(package).is_some_and(|current| is_newer(current, version))
+        };
+        // An upgrade may remove packages that the earlier versions need. Any other removal counts as a rollback.
+        let any_upgraded =
+            self.packages.iter().any(|(package, version)| upgraded(package, version));
+        let replaced =
+            std::mem::take(&mut self.packages).into_iter().filter(|(package, version)| {
+                upgraded(package, version) || (any_upgraded && !installed.contains_key(package))
+            });
+        self.superseded.extend(replaced);
+        self.superseded.retain(|(package, version)| installed.get(package) != Some(version));
+        self.superseded.drain(..self.superseded.len().saturating_sub(MAX_SUPERSEDED));
+        self.packages = installed;
+    }
+
+    /// Every `name:arch` and version that followers may install after the soak time.
+    fn versions(&self) -> impl Iterator<Item = (&String, &String)> {
+        let superseded = self.superseded.iter().map(|(package, version)| (package, version));
+        self.packages.iter().chain(superseded)
+    }
 }
 
 /// The versions that may be installed, by `name:arch`.
@@ -75,11 +129,11 @@ impl Soaking {
         Some(Verdict::new(Word::CanarySilent, text).since(self.silent_since?))
     }
 
-    /// Takes a look at `verified`: what is new begins to soak, and what no canary has any more is
+    /// Takes a look at `verified`: what is new begins to soak, and what no canary lists any more is
     /// forgotten. A time that lies in the future (the clock was set back) becomes `now`.
     pub fn look<'a>(&mut self, verified: impl IntoIterator<Item = &'a Verified>, now: Timestamp) {
         let mut seen: BTreeMap<String, BTreeMap<String, Timestamp>> = BTreeMap::new();
-        for (package, version) in verified.into_iter().flat_map(|canary| &canary.packages) {
+        for (package, version) in verified.into_iter().flat_map(Verified::versions) {
             let known = self.since.get(package).and_then(|versions| versions.get(version));
             let since = known.map_or(now, |known| (*known).min(now));
             seen.entry(package.clone()).or_default().insert(version.clone(), since);
@@ -142,7 +196,77 @@ mod tests {
 
     fn canary(packages: &[(&str, &str)]) -> Verified {
         let packages = packages.iter().map(|(p, v)| ((*p).to_owned(), (*v).to_owned())).collect();
-        Verified { schema: SCHEMA, name: "canary-1".into(), packages }
+        Verified { packages, ..Verified::new("canary-1") }
+    }
+
+    fn install(record: &mut Verified, packages: &[(&str, &str)], healthy: bool) {
+        let number = |version: &str| version.parse::<usize>().unwrap();
+        record.update(canary(packages).packages, healthy, |a, b| number(a) > number(b));
+    }
+
+    fn listed(record: &Verified) -> Vec<String> {
+        let all = record.versions().map(|(package, version)| format!("{package}{version}"));
+        all.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn versions_in_quick_succession_each_finish_their_own_soak() {
+        let (mut record, mut soaking) = (Verified::new("canary-1"), Soaking::new("canary"));
+        for hour in 1..=5 {
+            install(&mut record, &[("a:all", &hour.to_string())], true);
+            soaking.look([&record], at(hour));
+        }
+        for hour in 1..=5 {
+            assert!(!may(&soaking.ripe(DAY, at(hour + 23)), &hour.to_string()));
+            assert!(may(&soaking.ripe(DAY, at(hour + 24)), &hour.to_string()));
+        }
+    }
+
+    #[test]
+    fn only_a_rollback_withdraws_a_version() {
+        let mut record = Verified::new("canary-1");
+        for (installed, healthy, expected) in [
+            (&[("a", "1"), ("lib", "1")][..], true, "a1 lib1"),
+            // The upgrade removes a library.
+            (&[("a", "2")], true, "a1 a2 lib1"),
+            (&[("a", "3")], true, "a1 a2 a3 lib1"),
+            (&[("a", "4")], false, "a1 a2 a3 lib1"),
+            (&[("a", "1")], false, "a1 lib1"),
+            (&[("a", "5"), ("b", "1")], true, "a1 a5 b1 lib1"),
+            // An administrator removes a package.
+            (&[("a", "5")], true, "a1 a5 lib1"),
+            (&[("a", "1")], true, "a1 lib1"),
+        ] {
+            install(&mut record, installed, healthy);
+            assert_eq!(listed(&record).join(" "), expected, "{installed:?}");
+        }
+    }
+
+    #[test]
+    fn the_record_keeps_only_the_newest_superseded_versions() {
+        let mut record = Verified::new("canary-1");
+        let names: Vec<String> = (0..MAX_SUPERSEDED / 2).map(|n| n.to_string()).collect();
+        for version in ["1", "2", "3", "4"] {
+            let installed: Vec<_> = names.iter().map(|name| (name.as_str(), version)).collect();
+            install(&mut record, &installed, true);
+        }
+        assert_eq!(record.superseded.len(), MAX_SUPERSEDED);
+        assert!(record.superseded.iter().all(|(_, version)| version != "1"));
+    }
+
+    #[test]
+    fn the_record_is_compatible_with_older_agents() {
+        #[derive(Deserialize)]
+        struct Older {
+            schema: u32,
+            packages: BTreeMap<String, String>,
+        }
+        let older = r#"{"schema":1,"name":"canary-1","packages":{"a:all":"1"}}"#;
+        let mut record: Verified = serde_json::from_str(older).unwrap();
+        assert_eq!(record, canary(&[("a:all", "1")]));
+        install(&mut record, &[("a:all", "2")], true);
+        let read: Older = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+        assert_eq!((read.schema, read.packages), (1, canary(&[("a:all", "2")]).packages));
     }
 
     fn may(ripe: &Ripe, version: &str) -> bool {

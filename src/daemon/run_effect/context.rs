@@ -18,7 +18,13 @@ use crate::{
         packages::plan::PlanId,
         reboot::stale::Report,
     },
-    daemon::{canary::Told, hooks, input::Input, omaha::Omaha, publisher::Publisher},
+    daemon::{
+        canary::{self, Told},
+        hooks,
+        input::Input,
+        omaha::Omaha,
+        publisher::Publisher,
+    },
     dbus::executor::{Cycle, ExecutorProxy},
     observe::logging::chain,
 };
@@ -82,14 +88,26 @@ impl Context {
         }
     }
 
-    /// Where this node is a canary.
-    pub(super) async fn tell_followers(&self) {
-        if self.canary.publish {
-            let systemd = Systemd::new(self.bus.clone());
-            let who = (self.node.as_str(), self.name.as_str());
-            let losses = self.publisher.losses();
-            self.told.tell(&self.store, &systemd, &self.groups, who, losses).await;
+    /// On a canary, publishes the verified versions. `failed`: the last update has failed, and is still
+    /// installed. After an error, the next check tries again.
+    pub(super) async fn tell_followers(&self, failed: bool) {
+        if self.canary.publish
+            && let Err(why) = self.publish_verified(failed).await
+        {
+            warn!("followers are not told what was verified here: {why}");
         }
+    }
+
+    async fn publish_verified(&self, failed: bool) -> Result<(), String> {
+        let state = Systemd::new(self.bus.clone()).state().await.map_err(|error| chain(&error))?;
+        let running = state == "running";
+        if !running {
+            warn!("followers are not told of new versions: systemd is {state}");
+        }
+        let verified = canary::update_verified(&self.state_dir, &self.name, running && !failed);
+        let Some(verified) = verified.await? else { return Ok(()) };
+        let losses = self.publisher.losses();
+        self.told.tell(&self.store, &self.groups, &self.node, verified, losses).await
     }
 
     /// What uses old files is shown; nothing is decided by it here.

@@ -156,7 +156,7 @@ impl Runner {
                 let waiting = self.acquire.take();
                 self.spawn(word, id, leave(context, waiting));
             }
-            Effect::Check => self.spawn(word, id, check(context)),
+            Effect::Check => self.spawn(word, id, check(context, state.phase.held().is_some())),
             Effect::Stage(plan) => {
                 let image = staging::image(state, &plan);
                 self.spawn(word, id, staging::stage(context, plan, image));
@@ -283,14 +283,15 @@ impl Runner {
     }
 }
 
-async fn check(context: Context) -> Answer {
+/// `failed`: the node checks after a failed cycle, whose slot it still holds.
+async fn check(context: Context, failed: bool) -> Answer {
     if let Err(why) = context.packages().await {
         warn!("what is not finished in the packages cannot be determined: {why}");
     }
     if let Some(why) = context.metered().await {
         return Ok(Outcome::Metered(why));
     }
-    context.tell_followers().await;
+    context.tell_followers(failed).await;
     let (ripe, silent) =
         canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
     let verified = match ripe {
@@ -426,7 +427,7 @@ async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: boo
 async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
     within(QUICK, context.executor().await?.confirm(plan)).await?;
-    context.tell_followers().await;
+    context.tell_followers(false).await;
     Ok(Outcome::Confirmed)
 }
 

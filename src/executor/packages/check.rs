@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use super::follower;
 use crate::{
     adapters::{
         forgets,
@@ -75,7 +76,7 @@ async fn resolve(
         .map_err(|said| PackageError::Said { doing: "choosing packages", said })?;
     let manager = package_manager::of(layout)?;
     let nothing = wish.release.as_ref().is_some_and(|allowed| allowed.why_nothing().is_some());
-    let Resolved { plan, kept_back } = match manager.check(&wish).await {
+    let mut found = match manager.check(&wish).await {
         Err(error) if nothing => {
             // Whatever the archives say, what is staged must go.
             tracing::warn!("the archives: {}", chain(&error));
@@ -83,6 +84,12 @@ async fn resolve(
         }
         found => found?,
     };
+    // With a channel, the release alone decides which versions are on offer.
+    if let (Some(canary), None) = (&wish.canary, &wish.release) {
+        let kept = follower::plan_to_keep(manager.as_ref(), layout, &rules.choice, canary, &found);
+        found.plan = kept.await?.or(found.plan);
+    }
+    let Resolved { plan, kept_back } = found;
     if let Some(following) = &mut following
         && let Err(error) = following.compare(manager.as_ref(), plan.as_ref(), &kept_back).await
     {

@@ -5,6 +5,7 @@ pub mod at_boot;
 pub mod check;
 pub mod denied;
 pub mod describe;
+mod follower;
 pub mod old_kernels;
 pub mod repair;
 pub mod run;

@@ -42,6 +42,21 @@ def scenario(lab: Lab) -> None:
     canary.look()
     lab.wait_updated(nodes, "3.1", GOOD, 240)
 
+    # The canary and the archive move on before a follower installs a version that it has staged.
+    late = followers[0]
+    late.rebootctl("halt", "--reason", "not yet")
+    lab.offer("4.0", GOOD)
+    until("the follower has staged it", lambda: len((late.status()["staged"] or {}).get("packages", [])) == len(GOOD), 120, 0.5)
+    canary.run("apt-mark", "hold", "lab-tool")
+    for name in GOOD:
+        lab.repo.lose(name, "4.0")
+    lab.offer("4.1", GOOD)
+    until("the canary has moved on", lambda: on(canary, "4.1", ["lab-app"]) and canary.phase() == "steady", 120, 0.3)
+    late.look()
+    late.rebootctl("resume")
+    until("the follower has the staged version", lambda: on(late, "4.0", ["lab-tool"]), 120, 0.3, late.status)
+    until("it says that it is behind", lambda: late.explain()["verdict"]["code"] == "canary-waits", 120, 0.3, late.explain)
+
     # The canary is gone, as etcd shows it a minute later; the other follower has misspelt its group.
     canary.script(f"systemctl stop lockkeeperd; etcdctl del /lockkeeper/v1/alive/{canary.id}")
     lab.configure(followers[1], canary='follow = "canaries"')

@@ -1,0 +1,80 @@
+//! A follower of a canary keeps its staged plan when the archive moves on.
+//!
+//! Most archives offer only the newest version of a package. Until that one has passed its soak, the stage is the
+//! only source of the version that the follower may install.
+
+use tracing::warn;
+
+use crate::{
+    adapters::{
+        layout::Layout,
+        packages::{PackageError, PackageManager, Resolved, plans},
+    },
+    core::packages::{
+        canary::Ripe,
+        choice::{Code, KeptBack},
+        plan::{PackageChange, Plan},
+    },
+    observe::logging::chain,
+};
+
+/// Returns the staged plan if it has a version that `found` lacks, and may still be installed. `choice` identifies
+/// the rules in force.
+pub(super) async fn plan_to_keep(
+    manager: &dyn PackageManager,
+    layout: &Layout,
+    choice: &str,
+    (group, ripe): &(String, Ripe),
+    found: &Resolved,
+) -> Result<Option<Plan>, PackageError> {
+    let is_offered = |staged: &PackageChange| {
+        found.plan.iter().flat_map(|plan| &plan.packages).any(|offered| {
+            key(offered) == key(staged) && !manager.is_newer(&staged.to, &offered.to)
+        })
+    };
+    let is_allowed = |staged: &PackageChange| {
+        ripe.objection(group, &key(staged), &staged.to).is_none()
+            && !found.kept_back.iter().any(|kept| forbids(kept, staged))
+    };
+    for id in plans::all(layout)? {
+        if !plans::is_staged(layout, &id) || plans::is_needed(layout, &id) {
+            continue;
+        }
+        let Ok(plan) = plans::load(layout, &id) else { continue };
+        if plans::choice(layout, &id)?.as_deref() != Some(choice)
+            || plan.packages.iter().all(is_offered)
+            || !plan.packages.iter().all(is_allowed)
+        {
+            continue;
+        }
+        match is_installable(manager, &plan).await {
+            Ok(true) => return Ok(Some(plan)),
+            Ok(false) => {}
+            Err(error) => warn!("staged plan {} is dropped: {}", id.short(), chain(&error)),
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the reason for keeping a package back applies to its staged version, too.
+fn forbids(kept: &KeptBack, staged: &PackageChange) -> bool {
+    (&kept.name, &kept.arch) == (&staged.name, &staged.arch)
+        && (kept.why.code.is_by_admin() || kept.why.code == Code::NewRelease)
+}
+
+/// Whether the stage is intact, and fits the installed packages. Its rollback leads to the versions that were
+/// installed when it was staged, so those must not have changed.
+async fn is_installable(manager: &dyn PackageManager, plan: &Plan) -> Result<bool, PackageError> {
+    let installed = manager.installed().await?;
+    let unchanged = |staged: &PackageChange| {
+        staged.from.is_none() || installed.get(&key(staged)) == staged.from.as_ref()
+    };
+    if !plan.packages.iter().all(unchanged) || !manager.is_good(plan).await {
+        return Ok(false);
+    }
+    manager.prove(plan).await.map(|()| true)
+}
+
+fn key(package: &PackageChange) -> String {
+    format!("{}:{}", package.name, package.arch)
+}
