@@ -1,33 +1,70 @@
-//! Commands that run now.
+//! Reads `/proc` for processes that delay an update. Any user can choose the command line of their own
+//! processes and lock any file that they may read, so the owner of a process is checked, too.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::systemd::boot;
+use super::{accounts::Credentials, systemd::boot};
 use crate::core::workloads::{work::Process, wrapped};
 
 /// Ticks a second in which the kernel tells times (`USER_HZ`): 100 on all but Alpha and Itanium.
 const HERTZ: u64 = 100;
 
-/// Those that have Compose change what runs. One that ends meanwhile is not at work.
-pub fn deployments() -> io::Result<Vec<Process>> {
+/// No more of a command line is read.
+const MAX_COMMAND_BYTES: u64 = 64 << 10;
+
+/// The Compose commands that are changing containers now, of the users that `trusted` accepts.
+pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Process>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let folder = entry?.path();
-        let Ok(command) = fs::read(folder.join("cmdline")) else { continue };
+        let mut command = Vec::new();
+        let read = File::open(folder.join("cmdline"))
+            .and_then(|file| file.take(MAX_COMMAND_BYTES).read_to_end(&mut command));
+        if read.is_err() {
+            continue;
+        }
         let command: Vec<String> = command
             .split(|byte| *byte == 0)
             .filter(|word| !word.is_empty())
             .map(|word| String::from_utf8_lossy(word).into_owned())
             .collect();
         if wrapped::deploys(&command)
+            && Credentials::of_process(&folder).is_some_and(|user| trusted(&user))
             && let Some(started) = started(&folder)?
         {
             found.push(Process { command, started });
         }
     }
     Ok(found)
+}
+
+/// Whether a process of root holds a flock(2) on the file that `file` has open.
+///
+/// `/proc/locks` cannot tell: it names the process that took the lock, and in a shell script that is a
+/// `flock` command that has ended.
+pub fn is_flocked_by_root(file: &File) -> io::Result<bool> {
+    let file = file.metadata()?;
+    let holds_lock = |process: &Path| {
+        let mut descriptors = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+        descriptors.any(|descriptor| {
+            let info = fs::read_to_string(process.join("fdinfo").join(descriptor.file_name()));
+            // Only locked files are examined: stat(2) may hang on a dead network mount.
+            info.is_ok_and(|info| info.contains(" FLOCK "))
+                && fs::metadata(descriptor.path())
+                    .is_ok_and(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
+        })
+    };
+    let mut processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
+    Ok(processes.any(|process| {
+        Credentials::of_process(&process).is_some_and(|user| user.uid == 0) && holds_lock(&process)
+    }))
 }
 
 fn started(folder: &Path) -> io::Result<Option<Timestamp>> {

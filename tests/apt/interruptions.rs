@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::process::CommandExt as _,
     process::{Child, Command, Stdio},
 };
 
@@ -165,6 +166,20 @@ async fn the_daily_jobs_of_apt_are_waited_for() {
     let reason = refused(apply(&system, &plan.id).await);
     assert!(reason.contains(&format!("(pid {})", std::process::id())), "{reason}");
     assert!(reason.contains("daily_lock"), "{reason}");
+}
+
+#[tokio::test]
+async fn an_unprivileged_user_who_holds_the_daily_lock_is_not_waited_for() {
+    let (_archive, system) = updated();
+    let plan = staged(&system).await;
+    let lock = fs::File::create(system.root().join("var/lib/apt/daily_lock")).unwrap();
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    // The child inherits the only descriptor of the lock, and ends when its input is closed.
+    let mut user =
+        Command::new("cat").uid(65534).stdin(Stdio::piped()).stderr(lock).spawn().unwrap();
+    let outcome = transact(&system.layout, &plan.id, Way::There, PATIENCE).await;
+    user.wait().unwrap();
+    assert_eq!(outcome.unwrap(), Outcome::Complete);
 }
 
 #[tokio::test]

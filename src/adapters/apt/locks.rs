@@ -1,6 +1,7 @@
 //! Waiting for other package managers.
 //!
 //! `daily_lock` is what apt-daily's own timers take around all they do; we hold it while we work.
+//! Any user can lock that file, so we go on without it unless root holds it.
 //! dpkg's locks are taken by apt itself: of those we only wait until they are free.
 
 use std::{fs::File, path::PathBuf, time::Duration};
@@ -12,6 +13,7 @@ use crate::adapters::{
     clock,
     layout::Layout,
     packages::locks::{is_free, open, who_holds},
+    processes,
 };
 
 const PAUSE: Duration = Duration::from_millis(250);
@@ -32,8 +34,8 @@ pub async fn take(layout: &Layout, limit: Duration) -> Result<Result<DailyLock, 
     let path = layout.at("var/lib/apt/daily_lock");
     let daily = open(&path)?;
     let busy = || match flock(&daily, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => of_dpkg(layout),
-        Err(_) => Ok(Some(path.clone())),
+        Err(_) if processes::is_flocked_by_root(&daily).unwrap_or(true) => Ok(Some(path.clone())),
+        _ => of_dpkg(layout),
     };
     Ok(wait(limit, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
 }

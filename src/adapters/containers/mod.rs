@@ -15,7 +15,10 @@ use tokio::net::UnixStream;
 use tracing::warn;
 
 pub use self::{client::Client, error::ContainerError};
-use super::systemd::{Systemd, SystemdError, jobs::Started};
+use super::{
+    accounts::Credentials,
+    systemd::{Systemd, SystemdError, jobs::Started},
+};
 use crate::{
     core::workloads::record::{Container, Engine, Stopped},
     observe::logging::chain,
@@ -45,6 +48,13 @@ pub struct Found {
     pub stopped: Vec<Stopped>,
     /// Sentences for engines that do not work, and of which nothing runs.
     pub without: Vec<String>,
+}
+
+/// Whether `user` can control the system's container engines: root, and users who may write to their sockets.
+#[must_use]
+pub fn has_engine_access(user: &Credentials) -> bool {
+    let sockets = ["/run/docker.sock", "/run/podman/podman.sock"];
+    user.uid == 0 || sockets.iter().any(|socket| user.may_write(Path::new(socket)))
 }
 
 /// All containers.

@@ -1,12 +1,13 @@
 //! Podman that does not answer: what is wrong with it, and whether anything of it runs. It has no daemon; each of its
 //! containers has a process `conmon`.
 
-use std::{fs, io, os::unix::fs::MetadataExt as _, time::Duration};
+use std::{fs, io, time::Duration};
 
 use rustix::process::geteuid;
 use tokio::time::timeout;
 
 use crate::adapters::{
+    accounts::Credentials,
     command::{Command, last_lines},
     systemd::Systemd,
 };
@@ -22,7 +23,7 @@ pub(super) fn may_run() -> io::Result<bool> {
     for entry in fs::read_dir("/proc")? {
         let folder = entry?.path();
         let name = fs::read_to_string(folder.join("comm")).unwrap_or_default();
-        if name == MONITOR && folder.metadata().is_ok_and(|meta| meta.uid() == own) {
+        if name == MONITOR && Credentials::of_process(&folder).is_some_and(|user| user.uid == own) {
             return Ok(true);
         }
     }

@@ -4,6 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::unit::{Unit, Units};
+use crate::core::fleet::text;
 
 /// So long after its start a job, or Compose, is waited for: some never end.
 const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
@@ -34,7 +35,8 @@ pub fn at_work(units: &Units, deployments: &[Process], now: Timestamp) -> Vec<St
     let units = units.values().filter(|unit| unit.is_workload() && unit.still_starting(Some(now)));
     // Compose has a process for itself, and often another one for Docker's command line.
     let first = deployments.iter().min_by_key(|process| process.started);
-    let compose = first.and_then(|first| job(&first.command.join(" "), first.started));
+    let compose =
+        first.and_then(|first| job(&text::line(&first.command.join(" "), 120), first.started));
     units.filter_map(unit).chain(compose).collect()
 }
 
@@ -79,5 +81,9 @@ mod tests {
         );
         assert_eq!(of(7200), [db.to_owned(), compose]);
         assert_eq!(of(3 * 3600), [db]);
+
+        let command = words(&["docker", "compose", "up", "a\n\u{1b}[2J", &"b".repeat(9000)]);
+        let text = at_work(&Units::new(), &[Process { command, started: at(0) }], at(1)).concat();
+        assert!(text.len() < 300 && !text.contains(char::is_control), "{text:?}");
     }
 }

@@ -6,7 +6,7 @@ use tracing::warn;
 
 use super::{checks, look::look_closely, record_file, restore::down, users};
 use crate::{
-    adapters::{clock, processes},
+    adapters::{accounts::Credentials, clock, containers, node, processes},
     core::{
         glob::any_matches,
         workloads::{
@@ -34,7 +34,16 @@ pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
 pub async fn at_work(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let mut units = context.systemd.under_way().await?;
     units.retain(|name, _| !any_matches(&context.ignore, name));
-    let deployments = processes::deployments().map_err(WorkloadError::Processes)?;
+    // A user from a directory service has no name in /etc/passwd, but logind knows those who linger.
+    let lingering =
+        if context.users.is_empty() { Vec::new() } else { context.systemd.lingering().await? };
+    let may_delay = |user: &Credentials| {
+        let name = lingering.iter().find(|one| one.uid == user.uid).map(|one| one.name.clone());
+        let name = name.or_else(|| node::user_name(user.uid));
+        containers::has_engine_access(user)
+            || name.is_some_and(|name| any_matches(&context.users, &name))
+    };
+    let deployments = processes::deployments(may_delay).map_err(WorkloadError::Processes)?;
     Ok(work::at_work(&units, &deployments, clock::wall()))
 }
 

@@ -1,0 +1,168 @@
+//! User and group ids: those of a process, those of a service's account, and running code under them.
+
+use std::{fs, io, os::unix::fs::MetadataExt as _, panic, path::Path, thread};
+
+use rustix::{
+    fs::{Gid, Uid},
+    process::geteuid,
+    thread::{set_thread_gid, set_thread_groups, set_thread_uid},
+};
+
+use super::node;
+
+const SET_USER_ID: u32 = 0o4000;
+/// Tags of the entries in a POSIX access control list, as the kernel stores it.
+const ACL_USER: u16 = 2;
+const ACL_GROUP: u16 = 8;
+
+/// The ids that decide which files a user may open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credentials {
+    /// User id.
+    pub uid: u32,
+    /// Primary group.
+    pub gid: u32,
+    /// Supplementary groups.
+    pub groups: Vec<u32>,
+}
+
+impl Credentials {
+    /// The ids of the local account `name`, if there is one.
+    #[must_use]
+    pub fn of_account(name: &str) -> Option<Self> {
+        let (uid, gid) = node::user_and_group(name)?;
+        let groups = groups_of(&fs::read_to_string("/etc/group").unwrap_or_default(), name);
+        Some(Self { uid, gid, groups })
+    }
+
+    /// The real ids of the process whose directory in `/proc` is `process`. `None` if it has ended, or runs a
+    /// setuid program: any user can start `su` with a name, arguments and open files of their choice.
+    #[must_use]
+    pub fn of_process(process: &Path) -> Option<Self> {
+        if fs::metadata(process.join("exe")).is_ok_and(|exe| exe.mode() & SET_USER_ID != 0) {
+            return None;
+        }
+        let status = fs::read(process.join("status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let ids = |key: &str| -> Option<Vec<u32>> {
+            let line = status.lines().find_map(|line| line.strip_prefix(key))?;
+            line.split_whitespace().map(|id| id.parse().ok()).collect()
+        };
+        Some(Self {
+            uid: *ids("Uid:")?.first()?,
+            gid: *ids("Gid:")?.first()?,
+            groups: ids("Groups:")?,
+        })
+    }
+
+    /// Whether the mode or the access control list of `path` grants these ids write access.
+    #[must_use]
+    pub fn may_write(&self, path: &Path) -> bool {
+        let Ok(file) = fs::metadata(path) else { return false };
+        let in_group = |gid| self.gid == gid || self.groups.contains(&gid);
+        if self.uid == file.uid() {
+            return file.mode() & 0o200 != 0;
+        }
+        // With an access control list, the group's bits are the mask for all its entries.
+        let listed = |(tag, id)| match tag {
+            ACL_USER => id == self.uid,
+            ACL_GROUP => in_group(id),
+            _ => false,
+        };
+        if in_group(file.gid()) || acl_writers(path).into_iter().any(listed) {
+            return file.mode() & 0o020 != 0;
+        }
+        file.mode() & 0o002 != 0
+    }
+
+    /// Runs `work` in a thread that has these ids and no capabilities, so that the kernel decides about access.
+    ///
+    /// # Errors
+    /// If this process is neither root nor that user.
+    pub fn run_as<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        if geteuid().as_raw() == self.uid {
+            return Ok(work());
+        }
+        let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
+        let switched = || {
+            set_thread_groups(&groups)?;
+            set_thread_gid(Gid::from_raw(self.gid))?;
+            set_thread_uid(Uid::from_raw(self.uid))?;
+            Ok(work())
+        };
+        thread::scope(|scope| scope.spawn(switched).join())
+            .unwrap_or_else(|payload| panic::resume_unwind(payload))
+    }
+}
+
+/// The groups that list `user` as a member, from the text of `/etc/group`.
+fn groups_of(group_file: &str, user: &str) -> Vec<u32> {
+    let member = |line: &str| {
+        let mut fields = line.split(':').skip(2);
+        let gid = fields.next()?.parse().ok()?;
+        fields.next()?.split(',').any(|name| name == user).then_some(gid)
+    };
+    group_file.lines().filter_map(member).collect()
+}
+
+/// Tag and id of each entry with write access in the access control list of `path`.
+fn acl_writers(path: &Path) -> Vec<(u16, u32)> {
+    let mut buffer = [0; 4096];
+    let length = rustix::fs::getxattr(path, "system.posix_acl_access", &mut buffer).unwrap_or(0);
+    // A version of four bytes, then tag, permissions and id of each entry, in little endian.
+    let (entries, _) = buffer.get(4..length).unwrap_or_default().as_chunks::<8>();
+    let writable = entries.iter().filter(|entry| entry[2] & 0o2 != 0);
+    writable
+        .map(|[tag @ .., _, _, a, b, c, d]| {
+            (u16::from_le_bytes(*tag), u32::from_le_bytes([*a, *b, *c, *d]))
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, chown};
+
+    use super::*;
+
+    #[test]
+    fn supplementary_groups_are_found_by_the_whole_name() {
+        let text = "root:x:0:\nssl-cert:x:104:postgres,lockkeeper\nother:x:7:lockkeeper-hub\nbad\n";
+        assert_eq!(groups_of(text, "lockkeeper"), [104]);
+    }
+
+    #[test]
+    fn write_access_is_judged_as_the_kernel_judges_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path();
+        chown(path, Some(4000), Some(4001)).unwrap();
+        let user = |uid, groups: &[u32]| Credentials { uid, gid: 4100, groups: groups.to_vec() };
+        let users = [user(4000, &[]), user(4002, &[4001]), user(4003, &[]), user(4004, &[4005])];
+        let writers = || {
+            users.each_ref().map(|user| {
+                let opened = user.run_as(|| fs::File::options().write(true).open(path).is_ok());
+                assert_eq!(user.may_write(path), opened.unwrap(), "{user:?}");
+                user.may_write(path)
+            })
+        };
+        for (mode, expected) in [
+            (0o666, [true; 4]),
+            (0o660, [true, true, false, false]),
+            (0o644, [true, false, false, false]),
+        ] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(writers(), expected, "{mode:o}");
+        }
+        // As `setfacl -m g::rw,u:4003:rw,g:4005:r` stores it.
+        let entries: [(u16, u16, u32); 6] =
+            [(1, 6, !0), (2, 6, 4003), (4, 6, !0), (8, 4, 4005), (16, 6, !0), (32, 4, !0)];
+        let mut acl = 2_u32.to_le_bytes().to_vec();
+        for (tag, permissions, id) in entries {
+            acl.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
+            acl.extend(id.to_le_bytes());
+        }
+        let flags = rustix::fs::XattrFlags::empty();
+        rustix::fs::setxattr(path, "system.posix_acl_access", &acl, flags).unwrap();
+        assert_eq!(writers(), [true, true, true, false]);
+    }
+}
