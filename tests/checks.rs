@@ -249,3 +249,19 @@ async fn few_checks_run_at_a_time() {
     let most = started.iter().map(|(_, running)| *running).max().unwrap();
     assert!((2..=4).contains(&most), "{most}");
 }
+
+#[tokio::test]
+async fn a_probe_whose_ca_file_has_no_certificate_cannot_be_made() {
+    let machine = Machine::new().await;
+    machine.write("etc/ca.pem", 0o644, "not a certificate\n");
+    let ca_file = machine.root.path().join("etc/ca.pem");
+    let probe = format!(
+        "[[probe]]\nname = \"shop\"\nhttp = \"https://127.0.0.1:1/\"\nca_file = \"{}\"\n",
+        ca_file.display()
+    );
+    machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, &probe);
+    assert_eq!(
+        machine.failing().await,
+        ["probe shop cannot be made: /etc/ca.pem has no certificate"]
+    );
+}

@@ -10,6 +10,8 @@ mod documents;
 mod layers;
 #[path = "config/mistakes.rs"]
 mod mistakes;
+#[path = "config/named_files.rs"]
+mod named_files;
 #[path = "config/values.rs"]
 mod values;
 

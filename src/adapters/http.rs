@@ -7,7 +7,7 @@ use reqwest::{Certificate, Client, ClientBuilder, Identity, Response, redirect};
 use crate::observe::logging::chain;
 
 /// A server that does not take the connection within this is not there.
-const CONNECT: Duration = Duration::from_secs(10);
+pub(super) const CONNECT: Duration = Duration::from_secs(10);
 /// A connection that was not used for this long is not used again.
 const IDLE: Duration = Duration::from_secs(15);
 
@@ -31,13 +31,16 @@ pub(super) fn client(peer: &Peer<'_>) -> Result<Client, String> {
         .connect_timeout(CONNECT.min(peer.timeout))
         .timeout(peer.timeout);
     if let Some((cert, key)) = peer.identity {
-        let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
-        let identity = Identity::from_pem(&pem).map_err(|error| {
-            format!("{} and {}: {}", cert.display(), key.display(), chain(&error))
-        })?;
-        builder = builder.identity(identity);
+        builder = builder.identity(identity(cert, key)?);
     }
     builder.build().map_err(|error| chain(&error))
+}
+
+/// A client certificate with its key, from PEM files.
+pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, String> {
+    let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
+    Identity::from_pem(&pem)
+        .map_err(|error| format!("{} and {}: {}", cert.display(), key.display(), chain(&error)))
 }
 
 /// What all clients have in common. `ca_file`: PEM file with the authorities that a server's certificate

@@ -26,6 +26,7 @@ pub mod lock;
 pub mod microcode;
 pub mod migrate;
 pub mod mounts;
+pub mod named_files;
 pub mod neighbours;
 pub mod network;
 pub mod node;

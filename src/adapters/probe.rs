@@ -6,26 +6,49 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::http::{Peer, cause, client, plain};
 
-/// Asks for `url`, of which only the status is looked at; redirections are not followed. `ca_file`: the
-/// authorities its certificate may be of, instead of the system's.
+/// Why a probe did not succeed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    /// The service gave a wrong response, or none.
+    #[error("{0}")]
+    Failed(String),
+    /// No request was sent, so the service's state is unknown.
+    #[error("{0}")]
+    NotRun(String),
+}
+
+/// Requests `url` and checks only the status; redirects are not followed. `ca_file`: the authorities to trust
+/// instead of the system's.
 pub async fn http(
     url: &str,
     ca_file: Option<&Path>,
     good: &RangeInclusive<u16>,
     limit: Duration,
-) -> Result<(), String> {
-    let client = client(&Peer { ca_file, identity: None, timeout: limit })?;
-    let answer = client.get(url).send().await.map_err(|error| cause(&error))?;
-    let status = answer.status();
-    if good.contains(&status.as_u16()) { Ok(()) } else { Err(status.to_string()) }
+) -> Result<(), ProbeError> {
+    if ca_file.is_none()
+        && url.starts_with("https:")
+        && rustls_native_certs::load_native_certs().certs.is_empty()
+    {
+        let why =
+            "this machine trusts no certificate authority: install ca-certificates, or set ca_file";
+        return Err(ProbeError::NotRun(why.to_owned()));
+    }
+    let client = client(&Peer { ca_file, identity: None, timeout: limit });
+    let request = client.map_err(ProbeError::NotRun)?.get(url);
+    let status = request.send().await.map_err(|error| ProbeError::Failed(cause(&error)))?.status();
+    if good.contains(&status.as_u16()) {
+        Ok(())
+    } else {
+        Err(ProbeError::Failed(status.to_string()))
+    }
 }
 
-/// Whether a connection is taken at `address`, `HOST:PORT`.
-pub async fn tcp(address: &str, limit: Duration) -> Result<(), String> {
+/// Whether a connection is accepted at `address`, `HOST:PORT`.
+pub async fn tcp(address: &str, limit: Duration) -> Result<(), ProbeError> {
     match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(plain(&error)),
-        Err(_) => Err("no answer in time".to_owned()),
+        Ok(Err(error)) => Err(ProbeError::Failed(plain(&error))),
+        Err(_) => Err(ProbeError::Failed("no answer in time".to_owned())),
     }
 }
 
@@ -67,11 +90,11 @@ mod tests {
         let url = format!("http://{address}/healthz");
         let ask = async |good| http(&url, None, &good, LIMIT).await;
         assert_eq!(ask(200..=299).await, Ok(()));
-        assert_eq!(ask(200..=299).await, Err("503 Service Unavailable".to_owned()));
-        assert_eq!(ask(200..=299).await, Err("301 Moved Permanently".to_owned()));
+        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("503 Service Unavailable".into())));
+        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("301 Moved Permanently".into())));
         assert_eq!(ask(301..=301).await, Ok(()));
         task.join().unwrap();
-        assert_eq!(ask(200..=299).await, Err("connection refused".to_owned()));
+        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("connection refused".into())));
     }
 
     #[tokio::test]
@@ -80,16 +103,25 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let short = Duration::from_millis(300);
         let url = format!("http://{address}/");
-        assert_eq!(http(&url, None, &(200..=299), short).await, Err("no answer in time".into()));
+        assert_eq!(
+            http(&url, None, &(200..=299), short).await,
+            Err(ProbeError::Failed("no answer in time".into()))
+        );
         assert_eq!(tcp(&address, LIMIT).await, Ok(()));
         drop(listener);
-        assert_eq!(tcp(&address, LIMIT).await, Err("connection refused".to_owned()));
+        assert_eq!(
+            tcp(&address, LIMIT).await,
+            Err(ProbeError::Failed("connection refused".into()))
+        );
     }
 
     #[tokio::test]
     async fn an_authority_that_cannot_be_read_is_named() {
         let file = Path::new("/nowhere/ca.pem");
         let why = http("https://127.0.0.1:1/", Some(file), &(200..=299), LIMIT).await.unwrap_err();
-        assert!(why.contains("/nowhere/ca.pem"), "{why}");
+        assert!(
+            matches!(&why, ProbeError::NotRun(why) if why.contains("/nowhere/ca.pem")),
+            "{why}"
+        );
     }
 }

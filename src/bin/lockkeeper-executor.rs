@@ -13,6 +13,7 @@ use lockkeeper::{
         self,
         layout::Layout,
         packages::plans::{Outcome, Way},
+        probe::ProbeError,
         systemd::Systemd,
     },
     config::{
@@ -27,7 +28,7 @@ use lockkeeper::{
         serve,
         workloads::{
             as_user,
-            checks::{ASK, ask_one},
+            checks::{ASK, PROBE_NOT_RUN, ask_one},
         },
     },
     observe::logging,
@@ -47,8 +48,13 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
-        // Somebody waits for what it says.
-        Err(error) if args.first().is_some_and(|verb| verb == "slots" || verb == ASK) => {
+        // The caller reads standard error.
+        Err(error) if args.first().is_some_and(|verb| verb == ASK) => {
+            eprintln!("{error:#}");
+            let failed = matches!(error.downcast_ref(), Some(ProbeError::Failed(_)));
+            if failed { ExitCode::FAILURE } else { ExitCode::from(PROBE_NOT_RUN) }
+        }
+        Err(error) if args.first().is_some_and(|verb| verb == "slots") => {
             eprintln!("{error:#}");
             ExitCode::FAILURE
         }
@@ -77,7 +83,7 @@ fn run(args: &[String]) -> anyhow::Result<()> {
         [verb, plan] if verb == Way::Back.verb() => {
             runtime.block_on(transact(&PlanId::parse(plan)?, Way::Back))
         }
-        [ASK, probe] => runtime.block_on(ask_one(ROOT.as_ref(), probe)).map_err(anyhow::Error::msg),
+        [ASK, probe] => Ok(runtime.block_on(ask_one(ROOT.as_ref(), probe))?),
         [verb] if verb == adapters::as_user::VERB => Ok(runtime.block_on(as_user::main())?),
         [repair::VERB] => Ok(runtime.block_on(repair::main(&layout(), lock_wait()))?),
         [old_kernels::VERB] => Ok(runtime.block_on(old_kernels::main(&layout(), lock_wait()))?),

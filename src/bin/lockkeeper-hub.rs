@@ -5,7 +5,7 @@ use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 use anyhow::Context as _;
 use clap::Parser;
 use lockkeeper::{
-    adapters::{lock::local::LocalStore, node},
+    adapters::{accounts::Credentials, lock::local::LocalStore, named_files, node},
     config::{
         ConfigErrors, EXIT_CODE,
         hub::{self, Hub, Store},
@@ -72,6 +72,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         return notify_test(&hub).await;
     }
     if args.check_config {
+        check_files(args, &hub)?;
         eprintln!("{} is good", args.config.display());
         return Ok(());
     }
@@ -112,6 +113,19 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         })
         .await;
     reloads.abort();
+    Ok(())
+}
+
+/// Tests the files of the installed configuration as the hub's user.
+fn check_files(args: &Args, hub: &Hub) -> anyhow::Result<()> {
+    let user = Credentials::of_account(named_files::HUB.user);
+    let Some(user) = user.filter(|_| args.config == *hub::FILE) else { return Ok(()) };
+    match named_files::hub_problems(&args.config, hub, &user) {
+        Ok(problems) => anyhow::ensure!(problems.is_empty(), problems.join("\n")),
+        Err(_) => {
+            eprintln!("note: whether the hub can read its files was not tested; run this as root");
+        }
+    }
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::{
-    adapters::{node, readable},
+    adapters::{accounts::Credentials, named_files},
     config::{self, ConfigErrors, Effective, Loaded, unused::unused},
 };
 
@@ -78,11 +78,11 @@ pub fn run(
             };
             // A file of its own is tried before it is put in its place.
             let agent = if args.file.is_none() && root == Path::new("/") {
-                node::user_and_group("lockkeeper")
+                Credentials::of_account(named_files::AGENT.user)
             } else {
                 None
             };
-            check(&loaded, agent, out, err)
+            check(&loaded, agent.as_ref(), out, err)
         }
         ConfigCommand::Show(args) => match config::load(root) {
             Ok(loaded) if args.json => show_json(&loaded, out),
@@ -106,15 +106,9 @@ pub(super) fn complain(errors: &ConfigErrors, err: &mut dyn Write) -> io::Result
     Ok(config::EXIT_CODE)
 }
 
-/// What keeps the agent, which is no root, from reading a file.
-fn closed(file: &Path, agent: (u32, u32)) -> Option<String> {
-    let cure = readable::cure(file, Some(agent))?;
-    Some(format!("{}: the agent (user lockkeeper) cannot read it: {cure}", file.display()))
-}
-
 fn check(
     loaded: &Result<Loaded, ConfigErrors>,
-    agent: Option<(u32, u32)>,
+    agent: Option<&Credentials>,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
@@ -127,14 +121,16 @@ fn check(
     }
     in_vain(loaded, out)?;
     unused(loaded.settings.strategy, &loaded.keys).try_for_each(|line| writeln!(out, "{line}"))?;
-    if let Some(agent) = agent {
-        let closed = loaded.files.iter().filter_map(|file| closed(file, agent)).collect::<Vec<_>>();
-        if !closed.is_empty() {
-            for line in &closed {
-                writeln!(err, "{line}")?;
-            }
+    match agent.map(|agent| named_files::agent_problems(loaded, agent)) {
+        Some(Ok(problems)) if !problems.is_empty() => {
+            writeln!(err, "{}", problems.join("\n"))?;
             return Ok(config::EXIT_CODE);
         }
+        Some(Err(_)) => writeln!(
+            out,
+            "note: whether the agent can read its files was not tested; run this command as root"
+        )?,
+        Some(Ok(_)) | None => {}
     }
     if loaded.files.is_empty() {
         writeln!(out, "no configuration file: the built-in values count")?;

@@ -76,6 +76,7 @@ pub fn machine(agent: Agent) -> Machine {
         folder_moved: None,
         root_forgets: None,
         credential_denied: None,
+        unusable_files: Vec::new(),
         kernel_left_out: None,
         at_risk: Vec::new(),
     }

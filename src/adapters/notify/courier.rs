@@ -109,7 +109,7 @@ impl Courier {
     /// Pings the dead man's switch, or its `/fail` if there is an `alarm`.
     pub(super) async fn ping(&self, alarm: &str) -> Result<(), Failure> {
         let Some(file) = &self.notify.ping_url_file else { return Ok(()) };
-        let mut url = url(file)?;
+        let mut url = read_url(file)?;
         if alarm.is_empty() {
             return send(self.client()?.get(url)).await;
         }
@@ -123,7 +123,7 @@ impl Courier {
 
     async fn webhook(&self, message: &Message) -> Result<(), Failure> {
         let Some(file) = &self.notify.webhook_url_file else { return Ok(()) };
-        let mut url = url(file)?;
+        let mut url = read_url(file)?;
         let path = url.path().trim_end_matches('/').to_owned();
         let (root, topic) = path.rsplit_once('/').unwrap_or_default();
         if self.notify.webhook_format == WebhookFormat::Ntfy {
@@ -173,7 +173,15 @@ impl Courier {
     }
 }
 
-fn url(file: &Path) -> Result<Url, String> {
+/// Fills the webhook template in `file` with a test message, to find its errors.
+pub(in crate::adapters) fn validate_template(file: &Path) -> Result<(), String> {
+    let template = String::from_utf8_lossy(&http::read(file)?).into_owned();
+    let body = webhook::body(&template, &Message::test("", clock::wall()), "");
+    body.map(drop).map_err(|why| format!("{}: {why}", file.display()))
+}
+
+/// The one URL in `file`.
+pub(in crate::adapters) fn read_url(file: &Path) -> Result<Url, String> {
     let text = String::from_utf8_lossy(&http::read(file)?).trim().to_owned();
     let good = |url: &Url| {
         ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)

@@ -5,6 +5,7 @@ mod desk;
 mod lookout;
 mod sender;
 
+pub(super) use self::courier::{read_url, validate_template};
 pub use self::{
     courier::{Courier, Tested},
     desk::problems,

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     adapters::{
+        accounts::Credentials,
         clock, forgets,
         layout::Layout,
         lock::{
@@ -17,7 +18,7 @@ use crate::{
             etcd::{Access, EtcdStore},
             fleetlock::wire::NONCE,
         },
-        neighbours, node, scripts,
+        named_files, neighbours, node, scripts,
         systemd::Systemd,
     },
     cli::{
@@ -88,13 +89,16 @@ async fn elsewhere(store: &SlotStore, target: &Target) -> Store {
 }
 
 async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
-    let settings = config::load(root).map(|loaded| loaded.settings);
+    let loaded = config::load(root);
+    let unusable_files = loaded.as_ref().ok().and_then(|loaded| unusable_files(root, loaded));
+    let settings = loaded.map(|loaded| loaded.settings);
     let neighbours = neighbours::look(root, apt_config).await.map_err(|error| chain(&error));
     let (status, clock, outlook) = on_the_bus().await;
     let read = status.as_ref().ok().zip(settings.as_ref().ok());
     let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
     let machine = Machine {
         credential_denied: on_etcd.and_then(credential_denied),
+        unusable_files: unusable_files.unwrap_or_default(),
         mode: mode(&settings),
         clock,
         neighbours,
@@ -112,6 +116,12 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
         None => None,
     };
     Facts { machine: Some(machine), store }
+}
+
+/// The files that the agent cannot use. Only root can test that, and only on the running system.
+fn unusable_files(root: &Path, loaded: &config::Loaded) -> Option<Vec<String>> {
+    let agent = Credentials::of_account(named_files::AGENT.user).filter(|_| root == "/")?;
+    named_files::agent_problems(loaded, &agent).ok()
 }
 
 /// A file for etcd that this user may not read. That says nothing about the agent.

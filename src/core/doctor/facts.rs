@@ -41,6 +41,8 @@ pub struct Machine {
     pub checks: Vec<String>,
     /// The same of hooks.
     pub hooks: Vec<String>,
+    /// Files in the configuration that the agent or a probe cannot read or use: a sentence each.
+    pub unusable_files: Vec<String>,
     /// The executor's folder was moved in a way with which systemd does not start it.
     pub folder_moved: Option<String>,
     /// What is installed is gone after the next boot.

@@ -18,6 +18,7 @@ pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
         .chain(of_files)
         .flatten()
         .chain(machine.credential_denied.as_deref().map(not_examined))
+        .chain(machine.unusable_files.iter().map(unusable_file))
         .chain(kept::examine(explained))
         .chain(kept::outage(explained))
         .chain(kept::halts(halts.unwrap_or_default()))
@@ -133,6 +134,10 @@ fn memory(machine: &Machine) -> Option<Finding> {
     Some(trouble("root-forgets", text).fix([look]))
 }
 
+fn unusable_file(sentence: &String) -> Finding {
+    trouble("file-unusable", sentence).fix(["rebootctl config check".to_owned()])
+}
+
 fn not_examined(file: &str) -> Finding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
@@ -221,6 +226,11 @@ mod tests {
             (
                 Machine { hooks: vec!["hook a cannot be run".to_owned()], ..good() },
                 "hook-cannot-run",
+                Severity::Trouble,
+            ),
+            (
+                Machine { unusable_files: vec!["notify.ca_file: no access".to_owned()], ..good() },
+                "file-unusable",
                 Severity::Trouble,
             ),
             (

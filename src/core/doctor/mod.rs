@@ -56,6 +56,7 @@ mod testing {
             folder_moved: None,
             root_forgets: None,
             credential_denied: None,
+            unusable_files: Vec::new(),
             kernel_left_out: None,
             at_risk: Vec::new(),
         }

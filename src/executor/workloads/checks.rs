@@ -15,7 +15,7 @@ use super::{
 use crate::{
     adapters::{
         command::has_network,
-        probe,
+        probe::{self, ProbeError},
         scripts::{self, End, Ended, Found, Order},
     },
     config::{
@@ -38,6 +38,8 @@ const FORESEEN: Duration = Duration::from_secs(15);
 
 /// The word our own program is started with to make one probe over the network.
 pub const ASK: &str = "ask";
+/// The exit status of that process if it could not run the probe. Status 1 means that the probe failed.
+pub const PROBE_NOT_RUN: u8 = 3;
 /// Beyond a probe's own limit, for a process to begin and end.
 const STARTING: Duration = Duration::from_secs(5);
 
@@ -145,69 +147,62 @@ async fn run(context: &Context, program: &Program, left: Duration) -> Answer {
 
 async fn ask(context: &Context, name: &str, probe: &Probe, left: Duration) -> Answer {
     let limit = left.min(probe.timeout);
-    // It would fail before and after each update, and guard nothing.
-    if let Target::Http { ca_file: Some(file), .. } = &probe.target
-        && let Err(error) = std::fs::File::open(file)
-    {
-        let file = file.display();
-        return Answer::Unable(format!("{name} cannot be made: ca_file {file}: {error}"));
-    }
-    let said = match &probe.target {
+    let result = match &probe.target {
         Target::Command(argv) => return command(context, name, probe, argv, limit).await,
-        _ if !has_network() => match ask_apart(context, &probe.name, limit).await {
-            Ok(said) => said,
-            Err(why) => return Answer::Unable(format!("{name} cannot be asked: {why}")),
-        },
+        _ if !has_network() => ask_apart(context, &probe.name, limit).await,
         target => ask_here(target, limit).await,
     };
-    said.map_or_else(|why| Answer::Bad(format!("{name}: {why}")), |()| Answer::Good)
+    match result {
+        Ok(()) => Answer::Good,
+        Err(ProbeError::Failed(why)) => Answer::Bad(format!("{name}: {why}")),
+        // Not `Bad`: it would be excused for having failed before the update, and guard nothing.
+        Err(ProbeError::NotRun(why)) => Answer::Unable(format!("{name} cannot be made: {why}")),
+    }
 }
 
-/// Asks over the network; the error is what a probe complains of.
-async fn ask_here(target: &Target, limit: Duration) -> Result<(), String> {
+/// Runs a network probe in this process.
+async fn ask_here(target: &Target, limit: Duration) -> Result<(), ProbeError> {
     match target {
         Target::Http { url, status, ca_file } => {
             probe::http(url, ca_file.as_deref(), status, limit).await
         }
         Target::Tcp(address) => probe::tcp(address, limit).await,
-        Target::Command(_) => Err("a program is not asked over the network".to_owned()),
+        Target::Command(_) => Err(ProbeError::NotRun("it is not a network probe".to_owned())),
     }
 }
 
-/// The same by [`ask_one`], as a process without privileges. The outer error: it was not asked.
-async fn ask_apart(
-    context: &Context,
-    probe: &str,
-    limit: Duration,
-) -> Result<Result<(), String>, String> {
+/// Runs a network probe through [`ask_one`], in an unprivileged process.
+async fn ask_apart(context: &Context, probe: &str, limit: Duration) -> Result<(), ProbeError> {
     let unit = OwnUnit {
         unit: &format!("lockkeeper-ask-{probe}.service"),
         description: "lockkeeper: a probe over the network",
         arguments: &[ASK, probe],
         limit: limit + STARTING,
     };
-    let ended = unit.run(context.systemd.bus(), None).await.map_err(|error| chain(&error))?;
-    what_it_said(&ended)
+    let ended = unit.run(context.systemd.bus(), None).await;
+    probe_result(&ended.map_err(|error| ProbeError::NotRun(chain(&error)))?)
 }
 
-fn what_it_said(ended: &Ended) -> Result<Result<(), String>, String> {
+fn probe_result(ended: &Ended) -> Result<(), ProbeError> {
+    let output = ended.said.trim().to_owned();
     match ended.end {
-        End::Well => Ok(Ok(())),
-        End::Status(1) => Ok(Err(ended.said.trim().to_owned())),
+        End::Well => Ok(()),
+        End::Status(1) => Err(ProbeError::Failed(output)),
+        End::Status(status) if status == i32::from(PROBE_NOT_RUN) => {
+            Err(ProbeError::NotRun(output))
+        }
         // All probes together have a limit, too.
-        End::Late(_) => Ok(Err("no answer in time".to_owned())),
-        _ => Err(ended.complaint().unwrap_or_default()),
+        End::Late(_) => Err(ProbeError::Failed("no answer in time".to_owned())),
+        _ => Err(ProbeError::NotRun(ended.complaint().unwrap_or_default())),
     }
 }
 
-/// One probe of the configuration below `root`: the whole work of a process that was started with [`ASK`].
-///
-/// # Errors
-/// What the probe complains of, or why there is none of that name.
-pub async fn ask_one(root: &Path, name: &str) -> Result<(), String> {
-    let loaded = config::load(root).map_err(|errors| errors.to_string())?;
+/// Runs one probe of the configuration below `root`: the whole work of a process started with [`ASK`].
+pub async fn ask_one(root: &Path, name: &str) -> Result<(), ProbeError> {
+    let loaded = config::load(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
     let probe = loaded.settings.probes.into_iter().find(|probe| probe.name == name);
-    let Probe { target, timeout, .. } = probe.ok_or("it is not configured any more")?;
+    let Probe { target, timeout, .. } =
+        probe.ok_or_else(|| ProbeError::NotRun("it is not configured any more".to_owned()))?;
     ask_here(&target, timeout).await
 }
 
@@ -235,12 +230,13 @@ mod tests {
 
     #[test]
     fn a_probe_that_was_cut_off_has_failed_and_one_that_never_ran_has_said_nothing() {
-        let said = |end, said: &str| what_it_said(&Ended { end, said: said.to_owned() });
-        assert_eq!(said(End::Well, ""), Ok(Ok(())));
-        assert_eq!(said(End::Status(1), "status 500\n"), Ok(Err("status 500".to_owned())));
-        let late = said(End::Late(Duration::from_secs(9)), "");
-        assert_eq!(late, Ok(Err("no answer in time".to_owned())));
-        assert!(said(End::Unstarted, "").is_err());
-        assert!(said(End::Status(203), "").is_err());
+        let result = |end, said: &str| probe_result(&Ended { end, said: said.to_owned() });
+        let failed = |why: &str| Err(ProbeError::Failed(why.to_owned()));
+        assert_eq!(result(End::Well, ""), Ok(()));
+        assert_eq!(result(End::Status(1), "status 500\n"), failed("status 500"));
+        assert_eq!(result(End::Late(Duration::from_secs(9)), ""), failed("no answer in time"));
+        for end in [End::Unstarted, End::Status(203), End::Status(PROBE_NOT_RUN.into())] {
+            assert!(matches!(result(end, ""), Err(ProbeError::NotRun(_))));
+        }
     }
 }

@@ -26,8 +26,23 @@ def scenario(lab: Lab) -> None:
         assert node.boot_id == boot and on(node, "1.0", PACKAGES), f"{story.__name__} changed the node"
         lab.say(f"{story.__name__}: refused, and said why")
 
-    lab.configure(node)
+    unreadable_ca_file(lab, node)
     lab.wait_updated([node], "2.0", PACKAGES)
+
+
+def unreadable_ca_file(lab: Lab, node: Node) -> None:
+    """Only root may read a probe's `ca_file`. The probe is not excused: nothing is installed until that is fixed."""
+    ca_file = "/etc/lockkeeper/ca.pem"
+    node.script(f"install -m 600 /etc/ssl/certs/ca-certificates.crt {ca_file}")
+    node.write("/etc/lockkeeper/conf.d/probe.toml", f'[[probe]]\nname = "shop"\nhttp = "https://127.0.0.1:1/"\nca_file = "{ca_file}"\n')
+    lab.configure(node)
+    refused = f"probe shop cannot be made: cannot read {ca_file}"
+    until("the update is refused", lambda: refused in str(node.verdicts()), 60, seen=node.explain)
+    assert on(node, "1.0", PACKAGES)
+    checked, doctor = node.rebootctl("config", "check", check=False), node.rebootctl("doctor", check=False)
+    assert checked.returncode == 3 and f"user lockkeeper may not read {ca_file}" in checked.stderr, checked
+    assert doctor.returncode == 6 and "file-unusable" in doctor.stdout, doctor
+    node.script(f"chgrp lockkeeper {ca_file}; chmod g+r {ca_file}; rebootctl config check")
 
 
 def unknown_key(lab: Lab, node: Node) -> None:

@@ -64,6 +64,8 @@ def fleet_lock(node: Node) -> None:
     assert holders(node) == ["gone"]
     node.write("/etc/lockkeeper-hub/token", "a-token-of-the-lab\n")
     node.write("/etc/lockkeeper-hub/hub.toml", '[auth]\ntoken_file = "/etc/lockkeeper-hub/token"\n')
+    check = node.run("sh", "-c", "chmod 640 /etc/lockkeeper-hub/token; /usr/libexec/lockkeeper/lockkeeper-hub --check-config", check=False)
+    assert check.returncode == 1 and "user lockkeeper-hub may not read" in check.stderr, check
     node.script("cd /etc/lockkeeper-hub; chmod 640 token; chgrp lockkeeper-hub token; systemctl restart lockkeeper-hub")
     page.type("curl")
     assert holders(node) == []

@@ -1,0 +1,96 @@
+//! The files that the configuration names are tested as the user who will read them. Needs root.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt as _, chown, symlink},
+};
+
+use lockkeeper::adapters::{accounts::Credentials, named_files::agent_problems};
+
+use super::{ETC, Machine};
+
+const EXTRA_GROUP: u32 = 4321;
+
+/// A machine outside `/tmp`, which the agent's sandbox hides. `@` in `config` stands for the path of `/file`.
+fn machine(config: &str, content: &str, mode: u32) -> Machine {
+    let machine = Machine(tempfile::tempdir_in("/run").unwrap());
+    fs::set_permissions(machine.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let file = machine.path("file");
+    machine.write(ETC, config.replace('@', &format!("\"{}\"", file.display())));
+    machine.write("file", content);
+    fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
+    machine
+}
+
+fn problems(machine: &Machine) -> String {
+    let agent = Credentials { uid: 65534, gid: 65534, groups: vec![EXTRA_GROUP] };
+    machine.relative(&agent_problems(&machine.load().unwrap(), &agent).unwrap().join("\n"))
+}
+
+#[test]
+fn every_named_file_must_be_readable_and_usable() {
+    let certificate = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
+    let url = "http://127.0.0.1:1/hook\n";
+    let hub = "strategy = \"fleet-lock\"\nfleet_lock.url = \"https://127.0.0.1:1\"\n";
+    let etcd = "strategy = \"etcd-lock\"\netcd.endpoints = [\"https://127.0.0.1:1\"]\n";
+    let alerts = "blockers.alerts_url = \"https://127.0.0.1:1\"\n";
+    let probe = "[[probe]]\nname = \"shop\"\nhttp = \"https://127.0.0.1:1/\"\n";
+    let login = "strategy = \"etcd-lock\"\netcd.user = \"web\"\n";
+    for (before, key, good) in [
+        (hub, "fleet_lock.token_file", "secret\n"),
+        (hub, "fleet_lock.ca_file", &certificate),
+        (etcd, "etcd.ca_file", &certificate),
+        (login, "etcd.password_file", "secret\n"),
+        (alerts, "blockers.alerts_token_file", "secret\n"),
+        (alerts, "blockers.alerts_ca_file", &certificate),
+        ("", "notify.webhook_url_file", url),
+        ("", "notify.ping_url_file", url),
+        ("", "notify.webhook_token_file", "secret\n"),
+        ("", "notify.webhook_template_file", r#"{"text": "{{subject}}"}"#),
+        ("", "notify.ca_file", &certificate),
+        (probe, "ca_file", &certificate),
+    ] {
+        let config = format!("{before}{key} = @\n");
+        assert_eq!(problems(&machine(&config, good, 0o644)), "", "{key}");
+
+        let private = machine(&config, good, 0o640);
+        let found = problems(&private);
+        assert!(found.starts_with(key) && found.contains("may not read /file"), "{key}: {found}");
+        chown(private.path("file"), None, Some(EXTRA_GROUP)).unwrap();
+        assert_eq!(problems(&private), "", "{key}: a supplementary group gives access");
+        fs::remove_file(private.path("file")).unwrap();
+        assert!(problems(&private).contains("no such file"), "{key}");
+
+        let found = problems(&machine(&config, "\n", 0o644));
+        assert!(found.contains("/file"), "{key}: an empty file passed: {found}");
+    }
+}
+
+#[test]
+fn a_template_with_an_unknown_name_is_reported() {
+    let machine = machine("notify.webhook_template_file = @", r#"{"a": "{{subjekt}}"}"#, 0o644);
+    assert!(problems(&machine).contains("the template names \"subjekt\""));
+}
+
+#[test]
+fn files_of_another_strategy_and_masked_drop_ins_are_not_tested() {
+    let machine = machine("fleet_lock.token_file = @", "secret", 0o600);
+    machine.link("etc/lockkeeper/conf.d/masked.toml", "/dev/null");
+    assert_eq!(problems(&machine), "");
+}
+
+#[test]
+fn the_configuration_itself_must_be_readable() {
+    let machine = machine("", "", 0o644);
+    fs::set_permissions(machine.path(ETC), fs::Permissions::from_mode(0o600)).unwrap();
+    assert!(problems(&machine).contains("may not read /etc/lockkeeper/lockkeeper.toml"));
+}
+
+#[test]
+fn a_file_that_the_sandbox_hides_is_reported_also_behind_a_link() {
+    let machine = machine("notify.webhook_token_file = @", "", 0o644);
+    let hidden = tempfile::NamedTempFile::new_in("/tmp").unwrap();
+    fs::remove_file(machine.path("file")).unwrap();
+    symlink(hidden.path(), machine.path("file")).unwrap();
+    assert!(problems(&machine).contains("its sandbox hides /tmp"));
+}
