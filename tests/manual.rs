@@ -140,7 +140,7 @@ fn the_pages_of_the_configuration_have_the_shipped_files() {
         ),
         (
             "lockkeeper-hub.toml.5",
-            "units/hub/etc/lockkeeper-hub/hub.toml",
+            "units/hub/usr/share/lockkeeper-hub/hub.toml",
             "/etc/lockkeeper-hub/hub.toml",
             "configuration of lockkeeper's hub",
             "lockkeeper-hub",
