@@ -16,7 +16,8 @@ fn load(text: &str) -> Result<Hub, Vec<String>> {
 }
 
 fn shipped() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("units/hub/usr/share/lockkeeper-hub/hub.toml");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("units/hub/usr/share/lockkeeper-hub/hub.toml");
     std::fs::read_to_string(path).unwrap()
 }
 

@@ -20,7 +20,7 @@ use super::{
     systemd::{Systemd, SystemdError, jobs::Started},
 };
 use crate::{
-    core::workloads::record::{Container, Engine, Stopped},
+    core::workloads::record::{Container, Engine, Stopped, Unit},
     observe::logging::chain,
 };
 
@@ -150,7 +150,7 @@ async fn connect_docker(systemd: &Systemd) -> Result<Option<Client>, ContainerEr
         None => vec!["/run/docker.sock".into(), "/var/run/docker.sock".into()],
         Some(runtime) => vec![runtime.join("docker.sock")],
     };
-    let service = systemd.unit("docker.service").await?.active;
+    let service = docker_service(systemd).await?.active;
     let socket = systemd.unit("docker.socket").await?.active;
     let at_work = |state: &str| matches!(state, "active" | "activating" | "reloading");
     let expected = at_work(&service) || at_work(&socket);
@@ -168,11 +168,26 @@ async fn connect_docker(systemd: &Systemd) -> Result<Option<Client>, ContainerEr
     }
 }
 
+/// Docker's service: that of its package, or that of its snap if only the snap runs or is installed.
+pub async fn docker_service(systemd: &Systemd) -> Result<Unit, SystemdError> {
+    let packaged = systemd.unit("docker.service").await?;
+    if !is_stopped(&packaged) {
+        return Ok(packaged);
+    }
+    let snap = systemd.unit("snap.docker.dockerd.service").await?;
+    let only_installed = snap.load == "loaded" && packaged.load != "loaded";
+    Ok(if only_installed || !is_stopped(&snap) { snap } else { packaged })
+}
+
+fn is_stopped(service: &Unit) -> bool {
+    matches!(service.active.as_str(), "inactive" | "failed")
+}
+
 /// Docker's service is installed and does not run: then none of its containers does, and there is
 /// no need to wake it, or to trip over one that is broken already.
 async fn docker_is_down(systemd: &Systemd) -> Result<bool, SystemdError> {
-    let service = systemd.unit("docker.service").await?;
-    Ok(service.load == "loaded" && matches!(service.active.as_str(), "inactive" | "failed"))
+    let service = docker_service(systemd).await?;
+    Ok(service.load == "loaded" && is_stopped(&service))
 }
 
 async fn connect_podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {

@@ -24,7 +24,7 @@ pub use trust::{trusted, trusted_file};
 
 /// The environment of each, whatever ours is.
 const ENVIRONMENT: [&str; 3] = [
-    "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin",
     "HOME=/root",
     "LC_ALL=C.UTF-8",
 ];

@@ -81,7 +81,7 @@ async fn awake_since(
     engine: Engine,
 ) -> Result<Option<Timestamp>, WorkloadError> {
     Ok(match engine {
-        Engine::Docker => context.systemd.unit("docker.service").await?.since,
+        Engine::Docker => containers::docker_service(&context.systemd).await?.since,
         Engine::Podman => None,
     })
 }

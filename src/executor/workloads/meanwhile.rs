@@ -35,7 +35,7 @@ pub(crate) async fn look(
         seen.units.extend(units);
         due.retain(|name| !seen.units.contains_key(name));
     }
-    let docker = context.systemd.unit("docker.service").await?;
+    let docker = containers::docker_service(&context.systemd).await?;
     seen.engines = BTreeMap::from_iter(docker.since.map(|since| (Engine::Docker, since)));
     for engine in record.engines() {
         let runs = |name: &str| now.containers.iter().any(|c| c.engine == engine && c.name == name);

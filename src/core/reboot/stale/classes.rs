@@ -33,6 +33,7 @@ const BY_REBOOT: [(&str, &[&str]); 7] = [
             "incus-lxcfs.service",
             "incus-startup.service",
             "incus-user.service",
+            "snap.docker.*",
             "snap.lxd.*",
             "systemd-nspawn@*.service",
             "machine-*.scope",

@@ -321,6 +321,7 @@ mod tests {
             ("dbus-broker.service", Reboot),
             ("systemd-logind.service", Reboot),
             ("docker.service", Reboot),
+            ("snap.docker.dockerd.service", Reboot),
             ("containerd.service", Reboot),
             ("podman.service", Reboot),
             ("libpod-conmon-0123.scope", Reboot),
