@@ -32,6 +32,8 @@ backend web
     stick-table type ip size 1k
     stick on src
     server web-1 127.0.0.1:8091
+backend spare
+    server web-1 127.0.0.1:8091 disabled
 """
 # Clients that come back to the same server as long as it takes them, and are never all gone.
 REGULARS = "[Service]\nExecStart=/bin/sh -c 'for i in 1 2 3; do while :; do { echo hi; sleep 1; } | socat -t 0 - TCP:127.0.0.1:8090 || sleep 0.3; done & sleep 0.3; done; wait'\nStandardOutput=null\nStandardError=null\n[Install]\nWantedBy=multi-user.target\n"
@@ -110,6 +112,7 @@ def scenario(lab: Lab) -> None:
     assert {values[0] for values in containers(node).values()} == {"true"}, containers(node)
     assert not list(node.path("/var/lib/lockkeeper-hooks").iterdir()), "nothing is remembered any more"
 
+    enabled_at_run_time(node)
     admins(node)
     before = looks(node)
     run(node, "stop-containers", "pre-reboot")
@@ -188,6 +191,16 @@ def containers(node: Node) -> dict[str, list[str]]:
     lines = node.path("/var/lib/looks").read_text().splitlines()
     rows = [line.split() for line in lines if line.startswith(("/", "podman"))]
     return {row[0]: row[1:] for row in rows}
+
+
+def enabled_at_run_time(node: Node) -> None:
+    """A server that is `disabled` in the configuration keeps bit 4 after `state ready`. It serves, so it is drained."""
+    node.write("/etc/spare.conf", 'HAPROXY_SERVERS="spare/web-1"\n')
+    node.script(f"echo 'set server spare/web-1 state ready' | socat - {SOCKET}")
+    for point, expected in (("pre-apply", "5"), ("in-service", "4")):
+        node.run("env", f"LOCKKEEPER_HOOK={point}", "LOCKKEEPER_HOOKS_CONF=/etc/spare.conf", "/usr/share/lockkeeper/hooks/haproxy")
+        state = node.script(f"echo show servers state spare | socat - {SOCKET} | awk '$4 == \"web-1\" {{ print $7 }}'")
+        assert state.strip() == expected, (point, state)
 
 
 def admins(node: Node) -> None:
