@@ -106,7 +106,13 @@ impl Client {
         let states = states.iter().map(|state| (*state).to_owned()).collect();
         let filters: HashMap<String, Vec<String>> = HashMap::from([("status".to_owned(), states)]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        self.api.list_containers(Some(options)).await.map_err(self.failed("list"))
+        match self.api.list_containers(Some(options)).await {
+            Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
+                let rows = foreign::list(&self.socket, &serde_json::json!(filters)).await;
+                rows.ok_or_else(|| self.failed("list")(error))
+            }
+            rows => rows.map_err(self.failed("list")),
+        }
     }
 
     /// One container, by name or id; `None` when there is none.
@@ -393,8 +399,11 @@ mod tests {
                 200,
                 match request {
                     line if line.contains("/version") => r#"{"ApiVersion":"1.41"}"#,
+                    line if line.contains("/containers/json?") && line.contains("exited") => {
+                        r#"[{"Names":["/left"],"State":"stopped"}]"#
+                    }
                     line if line.contains("/left/") => {
-                        r#"{"Name":"/left","State":{"Status":"stopped"}}"#
+                        r#"{"Name":"/left","State":{"Status":"stopped","Health":{"Status":"stopped"}}}"#
                     }
                     _ => {
                         r#"{"Name":"/web","State":{"Status":"running","Running":true,"Health":{"Status":"reset"}}}"#
@@ -407,6 +416,8 @@ mod tests {
         assert!(web.running && web.health == Health::Starting, "{web:?}");
         let left = client.inspect("left").await.unwrap().unwrap();
         assert!(!left.running && left.status == "exited", "{left:?}");
+        let stopped = Stopped { engine: Engine::Podman, name: "left".to_owned() };
+        assert_eq!(client.stopped().await.unwrap(), [stopped]);
     }
 
     #[tokio::test]

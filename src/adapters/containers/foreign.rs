@@ -1,8 +1,8 @@
-//! What Podman says of a container in words that Docker does not have: no client of Docker's reads them.
+//! Fallback for Podman's responses with states that Docker's API does not have, which bollard refuses to parse.
 
 use std::{io, path::Path, time::Duration};
 
-use bollard::models::ContainerInspectResponse;
+use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -24,6 +24,20 @@ pub(super) async fn inspect(socket: &Path, name: &str) -> Option<(ContainerInspe
     let body =
         timeout(ANSWER, get(socket, &format!("/containers/{name}/json"))).await.ok()?.ok()?;
     translate(serde_json::from_slice(&body).ok()?)
+}
+
+/// The containers that match `filters`, in Docker's terms; `None` if that fails, too.
+pub(super) async fn list(socket: &Path, filters: &Value) -> Option<Vec<ContainerSummary>> {
+    let query = url::form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("all", "true"), ("filters", &filters.to_string())])
+        .finish();
+    let body =
+        timeout(ANSWER, get(socket, &format!("/containers/json?{query}"))).await.ok()?.ok()?;
+    let mut rows: Vec<Value> = serde_json::from_slice(&body).ok()?;
+    for row in &mut rows {
+        translate_states(row, "State");
+    }
+    serde_json::from_value(rows.into()).ok()
 }
 
 /// By HTTP/1.0, in which nothing comes in pieces.
@@ -50,21 +64,25 @@ async fn get(socket: &Path, path: &str) -> io::Result<Vec<u8>> {
 
 fn translate(mut answer: Value) -> Option<(ContainerInspectResponse, bool)> {
     let state = answer.get_mut("State")?;
-    let mut ending = false;
-    if let Some(status) = state.get_mut("Status") {
-        let word = match status.as_str()? {
-            "stopped" => {
-                ending = true;
-                "exited"
-            }
-            "configured" | "initialized" => "created",
-            word => word,
-        };
-        *status = Value::from(word);
-    }
-    // Its checks begin again.
-    if let Some(health) = state.pointer_mut("/Health/Status").filter(|word| **word == "reset") {
-        *health = Value::from("starting");
-    }
+    let ending = state["Status"] == "stopped";
+    translate_states(state, "Status");
     Some((serde_json::from_value(answer).ok()?, ending))
+}
+
+/// Replaces Podman's own words in the container state at `object[key]`, and in the health beside it.
+fn translate_states(object: &mut Value, key: &str) {
+    if let Some(state) = object.get_mut(key) {
+        match state.as_str() {
+            Some("stopped") => *state = "exited".into(),
+            Some("configured" | "initialized") => *state = "created".into(),
+            _ => {}
+        }
+    }
+    // With "reset", "stopped" or a future word, no check has given a result for this run.
+    let known = ["", "none", "starting", "healthy", "unhealthy"];
+    if let Some(health) = object.pointer_mut("/Health/Status")
+        && health.as_str().is_some_and(|word| !known.contains(&word))
+    {
+        *health = "starting".into();
+    }
 }
