@@ -195,6 +195,7 @@ fn an_old_etcd_is_not_supported() {
     let findings = found(old);
     assert_eq!(codes(&findings), ["version-unsupported"; 3]);
     assert!(findings[0].text.contains("m1 is version 3.3.25; 3.4 is the oldest"), "{findings:?}");
+    assert!(findings[0].commands.concat().contains("etcd's own releases"), "{findings:?}");
 }
 
 #[test]

@@ -310,8 +310,13 @@ fn versions(cluster: &Cluster) -> Vec<Finding> {
                 OLDEST.0,
                 OLDEST.1
             );
-            let upgrade = format!("apt install etcd-server  # on {}", whereabouts(member));
-            findings.push(trouble("version-unsupported", text).fix([upgrade]));
+            let advice = [
+                format!("apt policy etcd-server  # on {}", whereabouts(member)),
+                "# if that offers nothing newer (Ubuntu 22.04 has 3.3), upgrade with etcd's own releases,"
+                    .to_owned(),
+                "# one minor version at a time, or keep the lock in lockkeeper-hub instead".to_owned(),
+            ];
+            findings.push(trouble("version-unsupported", text).fix(advice));
         }
     }
     if known.iter().any(|(.., series)| *series != known[0].2) {
