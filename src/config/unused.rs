@@ -1,6 +1,6 @@
 //! Keys that a file sets although the chosen strategy ignores them.
 
-use super::{Effective, Origin, settings::Strategy};
+use super::{Effective, layers::BUILT_IN, settings::Strategy};
 
 /// These work only where the agent itself keeps the lock, each with what to use in its place.
 const NOT_WITH_FLEET_LOCK: [(&str, &str); 7] = [
@@ -19,7 +19,7 @@ const ETCD: &str = "it needs \"etcd-lock\"";
 pub fn unused(strategy: Strategy, keys: &[Effective]) -> impl Iterator<Item = String> {
     keys.iter().filter_map(move |Effective { key, origin, .. }| {
         let why = match strategy {
-            _ if !matches!(origin, Origin::File(_)) => return None,
+            _ if origin.place().is_none_or(|place| place.file.ends_with(BUILT_IN)) => return None,
             Strategy::FleetLock => NOT_WITH_FLEET_LOCK.iter().find(|(name, _)| name == key)?.1,
             Strategy::Reboot | Strategy::EtcdLock if key == "fleet_lock.url" => {
                 "it needs \"fleet-lock\""

@@ -265,7 +265,10 @@ fn a_key_that_the_strategy_ignores_is_named() {
     for (strategy, named) in
         [("fleet-lock", &["lock.settle"][..]), ("reboot", &["fleet_lock.url"]), ("off", &[])]
     {
-        let machine = Machine::new(&[(ETC, &format!("strategy = {strategy:?}\n{rest}"))]);
+        let machine = Machine::new(&[
+            ("usr/lib/lockkeeper/lockkeeper.toml", include_str!("../../units/lockkeeper.toml")),
+            (ETC, &format!("strategy = {strategy:?}\n{rest}")),
+        ]);
         let ran = run_config(&machine, "check");
         let found = ran
             .out
