@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _},
+    time::{Instant, timeout},
+};
 use tracing::{debug, info};
 
 use super::{command_line, systemd};
@@ -69,6 +72,8 @@ pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
 const LIMIT: Duration = Duration::from_secs(3600);
 /// What fetches packages or writes a whole system may take long on a slow line or disk.
 const LONG: Duration = Duration::from_secs(24 * 3600);
+/// Limit for each of standard output and standard error. All records of a whole archive take 50 MB.
+const MAX_OUTPUT_BYTES: u64 = 128 << 20;
 /// systemd ends a unit first.
 const LEEWAY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
 
@@ -191,7 +196,8 @@ impl Command {
         }
         let late =
             || CommandError::Late { program: ready.program.clone(), limit, line: for_error(&line) };
-        let out = timeout(limit + LEEWAY, ready.inner.output()).await.map_err(|_late| late())?;
+        let out =
+            timeout(limit + LEEWAY, capture(&mut ready.inner)).await.map_err(|_late| late())?;
         if begun.elapsed() >= limit && out.as_ref().is_ok_and(|out| !out.status.success()) {
             return Err(late());
         }
@@ -231,6 +237,25 @@ impl Command {
     fn line(&self) -> String {
         command_line::of(self.inner.as_std())
     }
+}
+
+/// Like `Command::output`, but fails and kills the program if it prints too much. Truncated output could be
+/// mistaken for a complete result.
+async fn capture(command: &mut tokio::process::Command) -> io::Result<process::Output> {
+    async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        if let Some(pipe) = pipe
+            && pipe.take(MAX_OUTPUT_BYTES + 1).read_to_end(&mut bytes).await? as u64
+                > MAX_OUTPUT_BYTES
+        {
+            let limit = MAX_OUTPUT_BYTES >> 20;
+            return Err(io::Error::other(format!("it printed more than {limit} MiB")));
+        }
+        Ok(bytes)
+    }
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let (stdout, stderr) = tokio::try_join!(read(child.stdout.take()), read(child.stderr.take()))?;
+    Ok(process::Output { status: child.wait().await?, stdout, stderr })
 }
 
 fn log_end(line: &str, status: ExitStatus, begun: Instant) {
@@ -297,6 +322,13 @@ mod tests {
         let fails = Command::new("false").arg("Proxy=http://me:s@cret@localhost/a@b");
         let error = fails.output().await.unwrap_err().to_string();
         assert!(error.contains("Proxy=http://localhost/a@b") && !error.contains("cret"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_program_that_prints_too_much_is_an_error() {
+        let flood = Command::new("head").args(["-c", "200M", "/dev/zero"]).finish().await;
+        let error = crate::observe::logging::chain(&flood.map(drop).unwrap_err());
+        assert_eq!(error, "cannot run head: it printed more than 128 MiB");
     }
 
     #[tokio::test]

@@ -12,6 +12,8 @@ use crate::adapters::{
 
 /// Keys that do not exist, in the API's own numbers.
 const NOT_FOUND: u32 = 100;
+/// Far more than the semaphores of any fleet.
+const MAX_BODY_BYTES: usize = 16 << 20;
 
 #[derive(Deserialize)]
 struct Answer {
@@ -67,7 +69,7 @@ async fn at(
     };
     let answer = request.send().await.map_err(lost)?;
     let status = answer.status();
-    let body = answer.bytes().await.map_err(lost)?;
+    let body = http::body(answer, MAX_BODY_BYTES).await.map_err(unusable)?;
     understand(status, &body).map_err(unusable)
 }
 
@@ -107,5 +109,30 @@ fn gather(node: Node, values: &mut BTreeMap<String, String>) {
     }
     for below in node.nodes {
         gather(below, values);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{Read as _, Write as _},
+        net::TcpListener,
+        time::Duration,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_oversized_response_is_refused() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let _ = stream.read(&mut [0; 4096]);
+            let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n");
+            let _ = stream.write_all(&vec![b' '; 2 * MAX_BODY_BYTES]);
+        });
+        let error = read(&Access::open(&[url], Duration::from_secs(60)), "a").await.unwrap_err();
+        assert!(error.to_string().contains("too long"), "{error}");
     }
 }

@@ -1,11 +1,15 @@
 //! The log of a plan's transaction.
 
 use std::{
-    fs::{self, File},
-    path::PathBuf,
+    fs::File,
+    io::{self, Read as _, Seek as _, SeekFrom},
+    path::{Path, PathBuf},
 };
 
 use super::PackageError;
+
+/// A maintainer script can print without limit. Errors are at the end, so only that is read.
+const MAX_READ_BYTES: u64 = 8 << 20;
 
 /// What a transaction prints in one attempt, at the end of a file that keeps all attempts.
 #[derive(Debug)]
@@ -13,7 +17,7 @@ pub struct Log {
     path: PathBuf,
     /// Written to by whoever takes part.
     pub file: File,
-    start: usize,
+    start: u64,
 }
 
 impl Log {
@@ -21,7 +25,7 @@ impl Log {
     pub fn open(path: PathBuf) -> Result<Self, PackageError> {
         let open = || {
             let file = File::options().create(true).append(true).open(&path)?;
-            let start = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+            let start = file.metadata()?.len();
             Ok((file, start))
         };
         let (file, start) = open().map_err(PackageError::io("open", &path))?;
@@ -30,7 +34,37 @@ impl Log {
 
     /// What was printed in this attempt.
     pub fn read(&self) -> Result<String, PackageError> {
-        let text = fs::read(&self.path).map_err(PackageError::io("read", &self.path))?;
-        Ok(String::from_utf8_lossy(text.get(self.start..).unwrap_or_default()).into_owned())
+        tail(&self.path, self.start, MAX_READ_BYTES).map_err(PackageError::io("read", &self.path))
+    }
+}
+
+/// The text of a file from offset `start` on, or its last `limit` bytes if that is less.
+pub(super) fn tail(path: &Path, start: u64, limit: u64) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(limit).max(start)))?;
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_this_attempt_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("apply.log");
+        std::fs::write(&path, "an earlier attempt\n").unwrap();
+        let mut log = Log::open(path).unwrap();
+        log.file.write_all(b"this one\n").unwrap();
+        assert_eq!(log.read().unwrap(), "this one\n");
+        log.file.set_len(2 * MAX_READ_BYTES).unwrap();
+        log.file.write_all(b"the error\n").unwrap();
+        let text = log.read().unwrap();
+        assert!(text.len() as u64 == MAX_READ_BYTES && text.ends_with("the error\n"));
     }
 }

@@ -2,13 +2,12 @@
 //! transaction says, so that nobody needs to listen: dnf's own words, or what apt says on its status
 //! pipe (`APT::Status-Fd`, apt's README.progress-reporting), which is that log.
 
-use std::{
-    fs::{self, File},
-    io::{self, Read as _, Seek as _, SeekFrom},
-    path::Path,
-};
+use std::{fs, path::Path};
 
-use super::plans::{self, Way};
+use super::{
+    log::tail,
+    plans::{self, Way},
+};
 use crate::{
     adapters::layout::Layout,
     core::{cycle::progress::Progress, packages::plan::PlanId},
@@ -34,17 +33,8 @@ pub fn of(layout: &Layout, id: &PlanId) -> Option<Progress> {
 }
 
 fn installing(log: &Path, doing: &str) -> Option<Progress> {
-    let (percent, step) = newest(&tail(log).ok()?)?;
+    let (percent, step) = newest(&tail(log, 0, TAIL).ok()?)?;
     Some(Progress { doing: doing.to_owned(), percent, step })
-}
-
-fn tail(path: &Path) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL)))?;
-    let mut bytes = Vec::new();
-    file.take(TAIL).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn newest(log: &str) -> Option<(u8, String)> {

@@ -6,7 +6,7 @@ use tracing::{info, warn};
 
 use super::seen::Seen;
 use crate::{
-    adapters::{clock, state_file},
+    adapters::{clock, containers, state_file},
     core::workloads::{
         ends::{self, End, failed_before},
         record::{Engine, Record, SCHEMA},
