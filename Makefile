@@ -46,7 +46,7 @@ test-long: deps
 	$(SUDO) env "PATH=$$PATH" cargo test --locked --test core_model --test lock_faults --test lock_model
 	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_contract --test lock_faults
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
-	$(MAKE) cluster soak test-next fuzz test-vm
+	$(MAKE) cluster soak test-oldest test-next fuzz test-vm
 
 ## deb: the packages, of the agent and of the hub; prints where they are
 deb: deps $(DEB) $(HUB_DEB)
@@ -197,6 +197,11 @@ test-next: deps $(DEB)
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
 	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
 NEXT := bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
+
+## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu; not a part of `make test`
+.PHONY: test-oldest
+test-oldest: deps $(DEB)
+	$(SUDO) scripts/test-oldest $(DEB)
 
 ## deny: licences, sources and duplicates of all crates; `make deny-advisories` asks for known holes
 deny:

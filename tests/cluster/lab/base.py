@@ -27,6 +27,12 @@ PACKAGES = {
     apt busybox-static ca-certificates crun curl dbus dbus-user-session docker-cli docker-compose docker.io
     etcd-client etcd-server gpgv iproute2 libpam-systemd netavark podman procps systemd systemd-sysv tzdata uidmap
     """,
+    # Older than Ubuntu 22.04. The programs under test need Debian 12's C library, and Debian 11's etcd is too old.
+    "bullseye": """
+    apt busybox-static ca-certificates containernetworking-plugins crun curl dbus docker.io docker-compose
+    fuse-overlayfs gpgv iproute2 jq libpam-systemd podman procps socat systemd systemd-sysv tzdata usrmerge
+    etcd-client/bookworm etcd-server/bookworm libc6/bookworm libc-bin/bookworm
+    """,
     "pacemaker": """
     apt busybox-static ca-certificates corosync curl dbus etcd-client etcd-server gpgv iproute2 libpam-systemd
     pacemaker pacemaker-cli-utils procps systemd systemd-sysv tzdata
@@ -58,7 +64,11 @@ def _build(target: Path, suite: str, packages: list[str], say: Callable[[str], N
     args = ["mmdebstrap", "--variant=minbase", "--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", suite, str(partial)]
     if suite == "testing":  # its index is good for a week, and a mirror may be older
         args.insert(1, '--aptopt=Acquire::Check-Valid-Until "false"')
-    if mirror := os.environ.get("LOCKKEEPER_LAB_MIRROR"):
+    mirror = os.environ.get("LOCKKEEPER_LAB_MIRROR")
+    if suite == "bullseye":  # its index has expired; scripts/test-oldest names the mirror
+        args[1:1] = ['--aptopt=Acquire::Check-Valid-Until "false"', '--aptopt=APT::Default-Release "bullseye"']
+        args += [f"deb {mirror} {name} main" for name in (suite, "bookworm")]
+    elif mirror:
         args.append(mirror)
     lines = []
     with subprocess.Popen(args, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as builder:
