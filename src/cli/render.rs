@@ -62,14 +62,17 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         let _ = write!(text, "\nQueue: {}\n", one_line(&names.join(", ")));
     }
     for halt in lock.halts() {
-        let _ = write!(
-            text,
-            "\nHALTED by {} {}: {}\n  nobody is admitted until {}`{resume}`\n",
-            one_line(&halt.by),
-            ago(halt.since, now),
-            one_line(&halt.reason),
-            halt.expires.map(|at| format!("{at} or ")).unwrap_or_default(),
-        );
+        let (by, reason) = (one_line(&halt.by), one_line(&halt.reason));
+        let _ = write!(text, "\nHALTED by {by} {}: {reason}\n", ago(halt.since, now));
+        let until = halt.expires.map(|at| format!("{at} or ")).unwrap_or_default();
+        let _ = if lock.more_halts.is_empty() {
+            writeln!(text, "  nobody is admitted until {until}`{resume}`")
+        } else {
+            writeln!(
+                text,
+                "  lasts until {until}`{resume}`, which lifts admins' halts first, one at a time"
+            )
+        };
     }
     if let Some(error) = &lock.error {
         let since = error.since.map(|at| format!(" since {}", ago(at, now))).unwrap_or_default();
