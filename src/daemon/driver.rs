@@ -15,7 +15,7 @@ use super::{
     disk::{self, Disk},
     error::AgentError,
     input::{Input, now},
-    last_good, messages,
+    last_good, messages, notes,
     paths::Paths,
     publisher::Publisher,
     reporter::Reporter,
@@ -144,6 +144,7 @@ impl Agent {
         let outbox = paths.state_dir.join(messages::FILE);
         let mut agent = Self {
             reporter: Reporter::new(&paths.state_dir),
+            notes: notes::load(&paths.state_dir),
             paths,
             bus: bus.clone(),
             settings,
@@ -160,7 +161,6 @@ impl Agent {
             stale: Report::default(),
             images: pull::Report::default(),
             release: followed::Report::default(),
-            notes: Vec::new(),
             disk,
             progress: None,
             snapshots,
@@ -210,6 +210,7 @@ impl Agent {
                         self.publish(&self.state.clone(), now());
                     }
                     Some(Input::Notes(notes)) => {
+                        notes::store(&self.paths.state_dir, &notes);
                         self.notes = notes;
                         self.publish(&self.state.clone(), now());
                     }

@@ -19,6 +19,7 @@ mod input;
 mod last_good;
 mod messages;
 mod missed;
+mod notes;
 mod omaha;
 pub mod paths;
 mod publisher;

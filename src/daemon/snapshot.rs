@@ -135,11 +135,13 @@ impl Snapshot {
 
     /// The answer to `Check`.
     pub fn supply_doc(&self) -> SupplyDoc {
+        let Explanation { verdict, also } = &self.explanation;
+        let broken_source = Some(verdict).filter(|verdict| verdict.is(Word::SourceSilent));
         SupplyDoc {
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
             kept_back: self.kept_back(),
             problem: self.state.supply.problem.clone(),
-            also: self.explanation.also.clone(),
+            also: broken_source.into_iter().chain(also).cloned().collect(),
             details: None,
         }
     }

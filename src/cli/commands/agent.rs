@@ -62,7 +62,7 @@ pub async fn plan(json: bool) -> Result<u8, CliError> {
     }
     let StatusDoc { staged, kept_back, verdict, mut also, .. } = status;
     let fails = |verdict: &Verdict| verdict.is(Word::CheckFailed) || verdict.is(Word::StageFailed);
-    also.extend(Some(verdict).filter(fails));
+    also.extend(Some(verdict).filter(|verdict| fails(verdict) || verdict.is(Word::SourceSilent)));
     let problem = also.iter().find(|verdict| fails(verdict)).cloned();
     let doc = SupplyDoc { staged, kept_back, problem, also, details: None };
     let doc = with_details(doc).await;

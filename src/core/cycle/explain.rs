@@ -34,10 +34,12 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Adds what is known apart from the state. Behind a silent canary, no machine is up to date.
+    /// Adds what is known apart from the state. A machine with a silent canary or a broken source is
+    /// not up to date.
     pub fn add(&mut self, note: Verdict) {
-        let idle = self.verdict.is(Word::UpToDate) || self.verdict.is(Word::CanaryWaits);
-        if note.is(Word::CanarySilent) && idle {
+        let up_to_date = self.verdict.is(Word::UpToDate);
+        let idle = up_to_date || self.verdict.is(Word::CanaryWaits);
+        if (note.is(Word::CanarySilent) && idle) || (note.is(Word::SourceSilent) && up_to_date) {
             self.verdict = note;
         } else {
             self.also.push(note);

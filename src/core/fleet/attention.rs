@@ -138,13 +138,16 @@ fn halted<'a>(group: &'a str, halt: &Halt) -> Trouble<'a> {
 
 fn unchecked(machine: &Machine, now: Timestamp, limit: Duration) -> Option<String> {
     let report = machine.report()?;
-    let age = now.as_second() - report.last_check.or(report.known_since)?.as_second();
     // A machine that checks once a week is not late after a day.
-    if u64::try_from(age).ok()? < limit.as_secs().max(2 * u64::from(report.pace.check)) {
-        return None;
-    }
-    let why = says(machine, |word| word == Word::CheckFailed).unwrap_or_else(|| machine.sentence());
-    Some(format!("no successful check for {}: {why}", text::span(age)))
+    let limit = limit.as_secs().max(2 * u64::from(report.pace.check));
+    let late = |since: Option<Timestamp>, cause: Word, what: &str| {
+        let age = now.as_second() - since?.as_second();
+        let why = || says(machine, |word| word == cause).unwrap_or_else(|| machine.sentence());
+        let text = || format!("no successful check{what} for {}: {}", text::span(age), why());
+        (u64::try_from(age).ok()? >= limit).then(text)
+    };
+    late(report.last_check.or(report.known_since), Word::CheckFailed, "")
+        .or_else(|| late(report.source_broken_since, Word::SourceSilent, " of one source"))
 }
 
 /// The first sentence of a machine's `explain` with such a word.

@@ -14,7 +14,7 @@ use crate::core::{
         job::Job,
         policy::Policy,
         state::State,
-        verdict::{Concern, Verdict},
+        verdict::{Concern, Verdict, Word},
     },
     packages::{
         choice::KeptBack,
@@ -68,6 +68,8 @@ pub fn describe(source: &Source<'_>, now: Now) -> NodeRecord {
     };
     let matters = |also: &&Verdict| also.word().is_some_and(|word| word.concern() != Concern::None);
     let short = |also: &Verdict| Verdict { text: text::line(&also.text, BYTES), ..also.clone() };
+    let verdicts = explanation.also.iter().chain([&explanation.verdict]);
+    let broken_sources = verdicts.filter(|verdict| verdict.is(Word::SourceSilent));
     let report = Report {
         verdict: explanation.verdict.code.clone(),
         also: explanation.also.iter().filter(matters).take(2 * ENTRIES).map(short).collect(),
@@ -86,6 +88,7 @@ pub fn describe(source: &Source<'_>, now: Now) -> NodeRecord {
         },
         known_since: timeline.known_since,
         last_check: state.supply.last_ok,
+        source_broken_since: broken_sources.filter_map(|verdict| verdict.since).min(),
         last_cycle: timeline.last_cycle.clone(),
         window_open: opening.may_begin(),
         next_opening: match opening {

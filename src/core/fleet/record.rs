@@ -49,6 +49,9 @@ pub struct Report {
     pub known_since: Option<Timestamp>,
     /// The last successful check for updates.
     pub last_check: Option<Timestamp>,
+    /// Since when checks have skipped a broken package source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_broken_since: Option<Timestamp>,
     /// The last cycle that changed something.
     pub last_cycle: Option<Cycle>,
     /// Whether its schedule lets a cycle begin now.

@@ -93,6 +93,8 @@ fn only_what_needs_a_person_is_trouble() {
     add(fleet, "never", |r| (r.last_check, r.known_since) = (None, long_ago));
     add(fleet, "new", |r| (r.last_check, r.known_since) = (None, Some(wall(NOON))));
     add(fleet, "weekly", |r| (r.last_check, r.pace.check) = (long_ago, 7 * 86_400));
+    add(fleet, "source", |r| r.source_broken_since = long_ago);
+    add(fleet, "outage", |r| r.source_broken_since = Some(wall(NOON - 60)));
     add(fleet, "held", |r| r.also.push(Verdict::new(Word::SecurityWaits, "openssl is held")));
     add(fleet, "full", |r| r.verdict = "no-room".into());
     for name in ["silent", "rebooting"] {
@@ -106,6 +108,7 @@ fn only_what_needs_a_person_is_trouble() {
         found,
         [
             (Kind::Unchecked, "never"),
+            (Kind::Unchecked, "source"),
             (Kind::Unchecked, "stale"),
             (Kind::Security, "held"),
             (Kind::Stuck, "full"),
