@@ -89,6 +89,18 @@ impl Layout {
         self.state.join("lists")
     }
 
+    /// Links to the private lists, without those of broken sources. It exists only while there are some.
+    #[must_use]
+    pub fn current_lists(&self) -> PathBuf {
+        self.state.join("current-lists")
+    }
+
+    /// Links to the files of sources.list.d that apt accepts. It exists only while apt refuses one.
+    #[must_use]
+    pub fn valid_sources(&self) -> PathBuf {
+        self.state.join("valid-sources")
+    }
+
     /// The system's main file of sources and the archives of a release, where there is a release that
     /// has some.
     #[must_use]

@@ -16,6 +16,7 @@ use crate::{
         },
         clock,
         layout::Layout,
+        package_manager,
         packages::{self, PackageError, PackageManager, plans},
         state_file::{self, StateFileError},
     },
@@ -143,6 +144,7 @@ pub struct Following {
 /// When it cannot be read or is not believed, or a server is to be asked and was not. A channel that has
 /// expired is no error: it allows nothing.
 pub async fn follow(
+    layout: &Layout,
     places: &Places,
     channel: &Channel,
     node: String,
@@ -175,9 +177,11 @@ pub async fn follow(
     let mut image = None;
     let allowed = if let Some(release) = &release {
         let system = packages::this_system().await?;
-        let set = release.set(&system.0, &system.1);
-        image = set.and_then(|set| Some((set.image.clone()?, !set.packages.is_empty())));
-        Allowed::by(name, release, &system, back)
+        let variants = package_manager::of(layout)?.cpu_variants().await?;
+        let sets = || release.usable_sets(&system, &variants);
+        let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
+        image = sets().find_map(|set| Some((set.image.clone()?, has_packages)));
+        Allowed::by(name, release, &system, &variants, back)
     } else {
         let why = report.held.first().cloned();
         Allowed::nothing(why.unwrap_or_else(|| format!("{name} has no release for this node")))

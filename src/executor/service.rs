@@ -60,9 +60,9 @@ impl Executor {
             let Context { layout, channel: places, .. } = &self.context;
             let rules = self.rules()?;
             let mut following = match &rules.channel {
-                Some(channel) => {
-                    Some(done(channel::follow(places, channel, done(node::id())?, paced).await)?)
-                }
+                Some(channel) => Some(done(
+                    channel::follow(layout, places, channel, done(node::id())?, paced).await,
+                )?),
                 None => None,
             };
             if let Some(following) = &following {

@@ -94,23 +94,6 @@ async fn expired_lists_are_an_error() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_gone_is_an_error_even_when_others_answer() {
-    let (archive, system) = updated();
-    for (gone, source, reason) in [
-        ("deb file:/nowhere ./\n", "file:/nowhere: ", "does not have a Release file"),
-        (
-            "deb http://127.0.0.1:1/d x main\n",
-            "http://127.0.0.1:1/d/dists/x: ",
-            "Connection refused",
-        ),
-    ] {
-        system.write("etc/apt/sources.list", &(archive.source() + gone));
-        let error = sources_error(&system).await;
-        assert!(error.contains(source) && error.contains(reason), "{error}");
-    }
-}
-
-#[tokio::test]
 async fn what_is_fetched_is_limited_as_apt_understands_it() {
     let system = System::with(&Archive::with(&[Package::new("alpha", "1.0")]), &["alpha"]);
     for (limit, expected) in [(None, false), (Some(2 << 20), true)] {

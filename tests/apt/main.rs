@@ -8,6 +8,7 @@ mod admins;
 mod applying;
 #[path = "../support/archive.rs"]
 mod archive;
+mod broken_sources;
 #[path = "../support/checking.rs"]
 mod checking;
 mod checks;
@@ -35,6 +36,7 @@ mod twins;
 mod ubuntu;
 mod undoing;
 mod upgrades;
+mod variants;
 
 use std::{fs, path::Path, time::Duration};
 

@@ -71,23 +71,18 @@ impl Usual {
         assert_eq!(self.planned().await, (vec!["base 1.0 1.1".to_owned()], Vec::new()));
     }
 
+    /// The note about the distribution's source, of which nothing is planned.
+    async fn broken_source(&self) -> String {
+        let (found, notes) = self.planned().await;
+        assert_eq!((found.len(), notes.len()), (0, 1), "{found:?} {notes:?}");
+        notes.concat()
+    }
+
     /// The admin runs apt-get update, while a server of this test answers.
     async fn update(&self, options: &[&str]) {
         let mut apt_get = tokio::process::Command::from(self.system.program("apt-get"));
         let done = apt_get.args(["-q", "update"]).args(options).output().await.unwrap();
         assert!(done.status.success(), "{done:?}");
-    }
-
-    /// The sources that do not answer have not done so for two days.
-    fn two_days_later(&self) {
-        let path = self.system.layout.state().join("silent-sources.json");
-        let mut memory: serde_json::Value =
-            serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
-        for silence in memory["sources"].as_object_mut().unwrap().values_mut() {
-            let since: jiff::Timestamp = silence["since"].as_str().unwrap().parse().unwrap();
-            silence["since"] = (since - jiff::SignedDuration::from_hours(48)).to_string().into();
-        }
-        fs::write(path, memory.to_string()).unwrap();
     }
 }
 
@@ -101,47 +96,6 @@ async fn hooks_of_a_refresh_that_write_elsewhere_are_nothing_to_a_check() {
         // A stage is read by apt as an archive is.
         crate::staged(&usual.system).await;
     }
-}
-
-#[tokio::test]
-async fn a_third_partys_source_that_expired_or_died_is_not_waited_for_and_named_after_a_day() {
-    let usual = Usual::new();
-    // It was heard of.
-    usual.finds_the_update().await;
-    usual.vendor.index(&[("Valid-Until", "Wed, 01 Jan 2020 00:00:00 UTC")]);
-    usual.finds_the_update().await;
-    usual.two_days_later();
-    let (found, notes) = usual.planned().await;
-    assert_eq!(found, ["base 1.0 1.1"]);
-    let [note] = notes.as_slice() else { panic!("{notes:?}") };
-    assert!(note.contains("expired") && note.contains("sources.list.d/vendor.list"), "{note}");
-    // It is back.
-    usual.vendor.index(&[]);
-    usual.finds_the_update().await;
-    // Of the distribution's own, nothing is done without.
-    usual.debian.index(&[("Valid-Until", "Wed, 01 Jan 2020 00:00:00 UTC")]);
-    for _ in 0..2 {
-        let error = usual.check().await.unwrap_err();
-        assert!(error.contains("is expired"), "{error}");
-        usual.two_days_later();
-    }
-}
-
-#[tokio::test]
-async fn a_source_that_nobody_has_ever_heard_of_is_waited_for_for_a_day() {
-    let usual = Usual::new();
-    let stanzas = format!(
-        "# ours\n\nEnabled: no\nTypes: deb\nURIs: file:/off\nSuites: ./\n\nTypes: deb\nURIs: file:{}\n\
-         Suites: ./\n\nTypes: deb\nURIs: http://127.0.0.1:1/d\nSuites: x\nComponents: main\n",
-        usual.vendor.path().display()
-    );
-    usual.system.write("etc/apt/sources.list.d/vendor.list", "");
-    usual.system.write("etc/apt/sources.list.d/more.sources", &stanzas);
-    let error = usual.check().await.unwrap_err();
-    assert!(error.contains("127.0.0.1:1") && error.contains("refused"), "{error}");
-    usual.two_days_later();
-    let (found, notes) = usual.planned().await;
-    assert_eq!((found, notes.len()), (vec!["base 1.0 1.1".to_owned()], 1), "{notes:?}");
 }
 
 #[tokio::test]
@@ -201,7 +155,7 @@ async fn a_changed_label_that_was_accepted_for_the_system_is_accepted() {
     usual.update(&[]).await;
     usual.finds_the_update().await;
     usual.debian.index(&[("Label", "Another")]);
-    let error = usual.check().await.unwrap_err();
+    let error = usual.broken_source().await;
     assert!(error.contains("changed its 'Label' value"), "{error}");
     usual.update(&["--allow-releaseinfo-change"]).await;
     usual.finds_the_update().await;
@@ -212,7 +166,7 @@ async fn a_key_that_apt_cannot_read_is_named_with_its_cure() {
     let usual = Usual::new();
     let key = usual.system.root().join("etc/apt/trusted.gpg.d/lab.gpg");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let error = usual.check().await.unwrap_err();
+    let error = usual.broken_source().await;
     assert!(error.contains(&format!("chmod 644 {}", key.display())), "{error}");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     usual.finds_the_update().await;
@@ -377,7 +331,9 @@ async fn whatever_apt_get_upgrade_would_install_is_planned_or_named_on_every_suc
         let kept = |name: &str| {
             report.kept_back.iter().any(|kept| kept.name == name && !kept.why.text.is_empty())
         };
-        for wanted in &by_hand.installs {
+        // apt goes on using the old list of a broken source.
+        let vendor_is_named = report.notes.iter().any(|note| note.text.contains("vendor.list"));
+        for wanted in by_hand.installs.iter().filter(|p| !(vendor_is_named && p.name == "own")) {
             let found = planned.contains(&(&wanted.name, &wanted.to)) || kept(&wanted.name);
             assert!(found, "{machine}: {wanted:?} is neither in {planned:?} nor in {report:?}");
         }

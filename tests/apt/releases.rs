@@ -41,6 +41,7 @@ use crate::{
     changes,
     server::Server,
     system::System,
+    variants::{enable_variant, preferred_build},
 };
 
 const CHOICE: &str = "of the test";
@@ -162,10 +163,15 @@ impl Fleet {
             download: Settings::default().download,
         };
         let (layout, places) = (&self.node.layout, self.places());
-        let mut following =
-            channel::follow(&places, rules.channel.as_ref().unwrap(), "0123".to_owned(), None)
-                .await
-                .unwrap();
+        let mut following = channel::follow(
+            layout,
+            &places,
+            rules.channel.as_ref().unwrap(),
+            "0123".to_owned(),
+            None,
+        )
+        .await
+        .unwrap();
         following.note(&places).unwrap();
         let report = check::check(layout, &rules, None, Some(&mut following)).await.unwrap();
         let release = following.settled(&places, report.plan.as_ref()).unwrap();
@@ -487,4 +493,21 @@ async fn a_machine_that_is_not_ready_for_images_takes_packages_or_nothing() {
     let (report, _) = fleet.check().await;
     let plan = report.plan.unwrap();
     assert!(plan.image.is_none() && plan.packages[0].to == "1.1");
+}
+
+#[tokio::test]
+async fn a_set_for_a_cpu_variant_is_installed_only_where_apt_takes_that_variant() {
+    let fleet = Fleet::new().await;
+    let fast = Package::new("alpha", "2.0").arch("amd64").field("Architecture-Variant", "amd64v3");
+    fleet.archive.publish(&[fast]);
+    let set = set(vec![fleet.package("alpha", "2.0")]).await;
+    fleet.put("1.0.0", Set { arch: "amd64v3".to_owned(), ..set }).await;
+    assert_eq!(fleet.check().await.0.plan, None);
+    enable_variant(&fleet.node);
+    if preferred_build() == "amd64v3" {
+        assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.0"));
+        assert_eq!(fleet.has(), ["2.0", "1.0"]);
+    } else {
+        assert_eq!(fleet.check().await.0.plan, None);
+    }
 }

@@ -100,7 +100,7 @@ pub fn release(data: &[u8]) {
         let id = set.distribution.clone();
         let codename = set.codename.clone();
         let system = Distribution { id, codename, ..Distribution::default() };
-        let allowed = Allowed::by("stable", &release, &(system, set.arch.clone()), false);
+        let allowed = Allowed::by("stable", &release, &(system, set.arch.clone()), &[], false);
         for package in &set.packages {
             let word = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
             assert!(word(&package.name) && word(&package.arch) && word(&package.version));

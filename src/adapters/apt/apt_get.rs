@@ -1,6 +1,6 @@
 //! How apt and dpkg are called: environment and options, in one place.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{AptError, config_path, durable, program::program};
 use crate::adapters::{command::Command, layout::Layout};
@@ -18,6 +18,11 @@ fn always(command: Command) -> Command {
     ALWAYS.iter().fold(command, |command, option| command.args(["-o", option]))
 }
 
+/// The directory of the lists that packages may be taken from.
+pub(super) fn lists(layout: &Layout) -> PathBuf {
+    Some(layout.current_lists()).filter(|dir| dir.exists()).unwrap_or_else(|| layout.lists())
+}
+
 /// An apt program that sees the system's sources through our own lists, and takes no lock of the
 /// system's. What it has read of them is kept for the next call, until [`forget_cache`]: to read them
 /// is most of what such a call costs.
@@ -28,6 +33,10 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
         command =
             options(command, &[("Dir::Etc::SourceList", layout.sources().display().to_string())]);
     }
+    if layout.valid_sources().exists() {
+        let parts = layout.valid_sources().display().to_string();
+        command = options(command, &[("Dir::Etc::SourceParts", parts)]);
+    }
     if let Some(bytes) = layout.limit() {
         // In KiB; https takes http's.
         command = options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
@@ -35,7 +44,7 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
     options(
         command,
         &[
-            ("Dir::State::Lists", layout.lists().display().to_string()),
+            ("Dir::State::Lists", lists(layout).display().to_string()),
             ("Dir::Cache::Archives", layout.no_archives().display().to_string()),
             ("Dir::Cache::pkgcache", layout.cache().display().to_string()),
             // Nobody looks on who could be asked: only a source itself may be said to be trusted.

@@ -22,11 +22,8 @@ pub async fn link(
     let mut linked = Vec::new();
     let mut elsewhere = Vec::new();
     for package in packages {
-        let (cached, place) = (path(layout, package), deb_path(dir, package));
-        if !is_roots(&cached) || !is_it(&cached, package) {
-            continue;
-        }
-        match fs::hard_link(&cached, &place) {
+        let Some(cached) = find(layout, package).filter(|file| is_roots(file)) else { continue };
+        match fs::hard_link(&cached, deb_path(dir, package)) {
             Ok(()) => linked.push(package.clone()),
             Err(_) => elsewhere.push((cached, package)),
         }
@@ -73,21 +70,20 @@ async fn link_outside(
 
 /// Copies a package, if the cache has exactly the archive's.
 pub fn copy(layout: &Layout, dir: &Path, package: &PackageChange) -> Result<bool, AptError> {
-    let (cached, place) = (path(layout, package), deb_path(dir, package));
-    if !is_it(&cached, package) {
-        return Ok(false);
-    }
+    let Some(cached) = find(layout, package) else { return Ok(false) };
+    let place = deb_path(dir, package);
     fs::copy(&cached, &place)
         .and_then(|_| fs::set_permissions(&place, fs::Permissions::from_mode(0o644)))
         .map_err(AptError::io("copy", &cached))?;
     Ok(is_it(&place, package))
 }
 
-/// Where apt keeps it.
-fn path(layout: &Layout, package: &PackageChange) -> PathBuf {
-    let version = package.to.replace(':', "%3a");
-    let file = format!("{}_{version}_{}.deb", package.name, package.arch);
-    layout.at("var/cache/apt/archives").join(file)
+/// Finds the package in apt's cache by digest: the file name may end in a CPU variant.
+fn find(layout: &Layout, package: &PackageChange) -> Option<PathBuf> {
+    let start = format!("{}_{}_", package.name, package.to.replace(':', "%3a"));
+    let entries = fs::read_dir(layout.at("var/cache/apt/archives")).ok()?.flatten();
+    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&start));
+    named.map(|entry| entry.path()).find(|file| is_it(file, package))
 }
 
 fn is_it(path: &Path, package: &PackageChange) -> bool {

@@ -9,7 +9,7 @@ use std::{
 use super::{
     AptError, apt_get, durable, installed,
     repository::{self, Repository},
-    sources,
+    sources, variants,
 };
 use crate::{
     adapters::{layout::Layout, node, packages::lack::mount_point},
@@ -37,7 +37,13 @@ pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), A
         .online();
     let done = download.finish().await?;
     let files = files_in(&incoming)?;
-    let take = |package| take(&files, package, &repository::deb_path(dir, package));
+    let take = |package| {
+        let file = downloaded_file(&files, package).ok_or_else(|| AptError::Said {
+            doing: "downloading",
+            said: format!("apt-get did not leave {}", installed::exact_name(package)),
+        })?;
+        take(file, &repository::deb_path(dir, package))
+    };
     let taken: Vec<_> = into.packages().iter().map(take).collect();
     if !done.status.success() {
         return Err(failed(&incoming, done.said()));
@@ -67,23 +73,19 @@ pub(super) fn files_in(folder: &Path) -> Result<Vec<PathBuf>, AptError> {
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
-/// Moves one package's archive to its place, as root's. Which file it is, apt's name tells; what is
-/// in it, its digest will.
-pub(super) fn take(
-    files: &[PathBuf],
-    package: &PackageChange,
-    place: &Path,
-) -> Result<(), AptError> {
+/// Finds a package's file by name and size. The caller verifies its digest.
+fn downloaded_file<'a>(files: &'a [PathBuf], package: &PackageChange) -> Option<&'a PathBuf> {
     let start = format!("{}_", package.name);
-    let end = format!("_{}.deb", package.arch);
-    let is_it = |path: &&PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with(&start) && name.ends_with(&end)
-    };
-    let Some(file) = files.iter().find(is_it) else {
-        let said = format!("apt-get did not leave {}", installed::exact_name(package));
-        return Err(AptError::Said { doing: "downloading", said });
-    };
+    let labelled = files.iter().filter_map(|path| {
+        let name = path.file_name()?.to_str()?;
+        let (_, label) = name.strip_prefix(&start)?.strip_suffix(".deb")?.rsplit_once('_')?;
+        (fs::metadata(path).ok()?.len() == package.size).then_some((label, path))
+    });
+    variants::select_file(labelled, &package.arch)
+}
+
+/// Moves a package file to its place, owned by root.
+pub(super) fn take(file: &Path, place: &Path) -> Result<(), AptError> {
     chown(file, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(file, place))

@@ -17,12 +17,32 @@ pub(super) async fn files(layout: &Layout) -> Result<Vec<PathBuf>, AptError> {
     let keys = ["Dir::Etc::SourceList/f", "Dir::Etc::SourceParts/d"];
     let [main, parts] = program::configured(layout, keys).await?;
     let main = if layout.sources().exists() { layout.sources() } else { main };
+    let parts = if layout.valid_sources().exists() { layout.valid_sources() } else { parts };
     let entries = fs::read_dir(&parts).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     files.retain(|file| file.extension().is_some_and(|end| end == "list" || end == "sources"));
     files.sort();
     files.insert(0, main);
     Ok(files)
+}
+
+/// Hides these [`files`] of sources.list.d from apt, until the next refresh.
+pub(super) async fn leave_out_files(layout: &Layout, files: &[PathBuf]) -> Result<(), AptError> {
+    if layout.valid_sources().exists() {
+        return files.iter().try_for_each(|link| durable::remove(link));
+    }
+    let [parts] = program::configured(layout, ["Dir::Etc::SourceParts/d"]).await?;
+    let is_valid = |file: &Path| files.iter().all(|invalid| invalid != file);
+    durable::link_files(&parts, &layout.valid_sources(), is_valid)
+}
+
+/// The name under which the admin knows one of the [`files`], which may be our link or copy.
+pub(super) fn original_name(layout: &Layout, file: &Path) -> String {
+    if file == layout.sources() {
+        return "sources.list or the channel's release".to_owned();
+    }
+    let target = fs::read_link(file).ok().filter(|_| file.starts_with(layout.valid_sources()));
+    target.as_deref().unwrap_or(file).display().to_string()
 }
 
 /// Has apt see the system's sources without these entries. The lists of what it does not see stay.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use super::{AptError, entries, program};
+use super::{AptError, entries, program, targets};
 use crate::adapters::{layout::Layout, node, readable};
 
 /// How the different versions of apt say that they have no key.
@@ -20,7 +20,7 @@ pub(super) async fn about(layout: &Layout, said: &str) -> Vec<String> {
     let found = if NO_KEY.iter().any(|words| said.contains(words)) {
         unreadable_keys(layout).await
     } else if let Some(uri) = conflict(said) {
-        twice(layout, uri).await
+        twice(layout, uri, said).await
     } else {
         return Vec::new();
     };
@@ -56,15 +56,26 @@ fn conflict(said: &str) -> Option<&str> {
     rest.split_once("regarding source ")?.1.split_whitespace().next()
 }
 
-async fn twice(layout: &Layout, uri: &str) -> Result<Vec<String>, AptError> {
-    let uri = uri.trim_end_matches('/');
-    let names = |file: &PathBuf| {
+/// The files of sources, among `files`, that apt refuses to read with these errors.
+pub(super) fn invalid_files(files: &[PathBuf], errors: &str) -> Vec<PathBuf> {
+    let conflict = conflict(errors).map(|uri| uri.trim_end_matches('/'));
+    let is_invalid = |file: &&PathBuf| {
+        let Some(uri) = conflict else {
+            let mut lines = errors.lines().filter(|line| line.starts_with("E: "));
+            // The path of sources.list is the beginning of those in sources.list.d.
+            return lines.any(|line| format!("{line} ").contains(&format!(" {} ", file.display())));
+        };
         let text = fs::read_to_string(file).unwrap_or_default();
         let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
         lines.flat_map(str::split_whitespace).any(|word| word.trim_end_matches('/') == uri)
     };
-    let files = entries::files(layout).await?.into_iter().filter(names);
-    let files: Vec<String> = files.map(|file| file.display().to_string()).collect();
+    files.iter().filter(is_invalid).cloned().collect()
+}
+
+async fn twice(layout: &Layout, uri: &str, errors: &str) -> Result<Vec<String>, AptError> {
+    let uri = targets::without_credentials(uri.trim_end_matches('/'));
+    let files = invalid_files(&entries::files(layout).await?, errors);
+    let files: Vec<_> = files.iter().map(|file| entries::original_name(layout, file)).collect();
     let text = format!("{uri} is in {}: leave it in one of them", files.join(" and in "));
     Ok(if files.len() > 1 { vec![text] } else { Vec::new() })
 }

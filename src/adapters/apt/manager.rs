@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 
 use super::{
-    AptError, apt_get, changelog, flag, installed, old_kernels, overrides, owners,
+    AptError, apt_get, broken, changelog, flag, installed, old_kernels, overrides, owners,
     plans::{Outcome, Way},
-    refresh, repair, repository, resolve, sources, space, stage, transaction, uncommitted, undo,
-    upgrade,
+    refresh, repair, repository, resolve, sources, space, stage, stale, transaction, uncommitted,
+    undo, upgrade, variants,
 };
 use crate::{
     adapters::{
@@ -55,18 +55,23 @@ impl PackageManager for Apt<'_> {
             let mut rules = wish.rules(self.layout)?;
             let archives = wish.release.as_ref().map_or(&[][..], |release| &release.archives);
             sources::bring(self.layout, archives).await?;
-            refresh::refresh(self.layout, &rules).await?;
+            let stale = refresh::refresh(self.layout).await?;
             if let Some(upgrade) = upgrade::look(self.layout).await? {
                 rules = rules.during(upgrade);
             }
+            let with_stale = stale::hide(self.layout, &stale).await?;
             let secured = wish.packages.way_back() == WithoutWayBack::Refuse;
-            resolve::resolve(self.layout, &rules, wish.packages.phased, secured).await
+            resolve::resolve(self.layout, &rules, wish.packages.phased, secured, with_stale).await
         };
         self.forgetting(check).boxed()
     }
 
+    fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
+        variants::enabled(self.layout).boxed()
+    }
+
     fn notes(&self) -> Vec<Verdict> {
-        refresh::notes(self.layout)
+        broken::notes(self.layout)
     }
 
     fn against(&self) -> BoxFuture<'_, Option<String>> {

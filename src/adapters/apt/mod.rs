@@ -11,6 +11,7 @@
 
 mod accepted;
 pub mod apt_get;
+mod broken;
 mod cached;
 pub mod changelog;
 pub mod config;
@@ -33,7 +34,7 @@ mod overrides;
 mod owners;
 mod pinned;
 pub mod program;
-pub mod refresh;
+mod refresh;
 pub mod releases;
 pub mod removals;
 pub mod repair;
@@ -46,6 +47,7 @@ pub mod simulation;
 pub mod sources;
 pub mod space;
 pub mod stage;
+mod stale;
 pub mod status;
 mod targets;
 pub mod transaction;
@@ -54,6 +56,7 @@ mod uncommitted;
 pub mod undo;
 pub mod upgrade;
 pub mod uris;
+pub mod variants;
 pub mod way_back;
 
 pub use super::packages::{PackageError as AptError, durable, plans, progress};

@@ -3,6 +3,7 @@
 use super::{
     AptError,
     kept_back::reasons,
+    releases::Known,
     removals,
     search::{Search, exact, file_of},
     simulation::{Install, Simulation},
@@ -20,14 +21,15 @@ use crate::{
 
 /// The plan the private lists give now, by these rules, as far as there is room for it. Holds and pins of the
 /// system are respected; nothing is ever replaced by an older version. `secured`: there must be room for the
-/// rollback, too.
+/// rollback, too. `with_stale`: the installed packages, as apt saw them with the lists of broken sources.
 pub async fn resolve(
     layout: &Layout,
     rules: &Rules,
     phased: Phased,
     secured: bool,
+    with_stale: Known,
 ) -> Result<Resolved, AptError> {
-    let mut search = Search::begin(layout, rules, phased).await?;
+    let mut search = Search::begin(layout, rules, phased, with_stale).await?;
     // What is left out may take others with it, which makes room again: so it is one at first.
     let mut most = 1;
     let plan = loop {
@@ -78,6 +80,19 @@ fn change(install: &Install, files: &[Uri]) -> Result<PackageChange, AptError> {
 mod tests {
     use super::*;
     use crate::adapters::apt::simulation;
+
+    #[test]
+    fn recorded_output_for_a_cpu_variant_gives_a_change_and_a_reinstall() {
+        let upgrade =
+            include_str!("../../../tests/fixtures/apt/debian-testing/variant-upgrade.txt");
+        let files = include_str!("../../../tests/fixtures/apt/debian-testing/variant-uris.txt");
+        let installs = simulation::parse(upgrade).unwrap().installs;
+        let [update, same] = &installs[..] else { panic!("{installs:?}") };
+        assert!(same.is_reinstall() && !update.is_reinstall());
+        let found = change(update, &uris::parse(files).unwrap()).unwrap();
+        assert_eq!((&*found.name, &*found.arch, &*found.to), ("lab-fast", "amd64", "1:2.0"));
+        assert!(files.contains(&format!("_amd64v3.deb {} SHA256:{}", found.size, found.sha256)));
+    }
 
     #[test]
     fn a_package_without_a_sha256_makes_no_plan() {

@@ -10,9 +10,10 @@ use super::{
     simulation::{self, Install, Simulation},
     sources, twins,
     uris::{self, Uri},
+    variants,
 };
 use crate::{
-    adapters::layout::Layout,
+    adapters::{deb_version, layout::Layout},
     config::settings::Phased,
     core::{
         channel::allowed::Allowed,
@@ -38,6 +39,8 @@ pub(super) struct Search {
     pub needed: BTreeMap<String, &'static str>,
     /// What is out of apt's sight for that.
     hidden: Hidden,
+    /// The installed packages, as apt saw them with the lists of broken sources.
+    with_stale: Known,
     /// What apt is asked for.
     command: &'static [&'static str],
 }
@@ -56,6 +59,7 @@ impl Search {
         layout: &Layout,
         rules: &Rules,
         phased: Phased,
+        with_stale: Known,
     ) -> Result<Self, AptError> {
         let command = if rules.removals { WHOLE } else { UPGRADE };
         let all = simulate(layout, command, phased, Sight::Everything).await?;
@@ -65,6 +69,7 @@ impl Search {
             refused: BTreeMap::new(),
             needed: BTreeMap::new(),
             hidden: Hidden::default(),
+            with_stale,
             command,
         };
         for package in rules.release.iter().flat_map(Allowed::leads_back_to) {
@@ -84,6 +89,10 @@ impl Search {
         phased: Phased,
     ) -> Result<(), AptError> {
         for _ in 0..ROUNDS {
+            if self.hide_reinstalls() {
+                self.look_again(layout, phased).await?;
+                continue;
+            }
             let refused = refused(layout, rules, self).await?;
             let needed = removals::refused(layout, rules, &self.found.removes).await?;
             if refused.is_empty() && needed.is_empty() {
@@ -103,6 +112,17 @@ impl Search {
             self.look_again(layout, phased).await?;
         }
         Err(goes_on())
+    }
+
+    /// Hides other builds of installed versions, such as another CPU variant; returns whether there
+    /// were any. Success and rollback are judged by versions, which cannot tell two builds apart.
+    fn hide_reinstalls(&mut self) -> bool {
+        let mut found = false;
+        for install in self.found.installs.iter().filter(|install| install.is_reinstall()) {
+            self.hidden.add(&install.name, &install.arch, &install.to);
+            found = true;
+        }
+        found
     }
 
     /// Hides what there is no room for.
@@ -166,7 +186,18 @@ async fn refused(
         };
         let back = rules.release.as_ref().is_some_and(Allowed::leads_back);
         let older = || older().filter(|_| !back);
-        rules.objection(candidate).or_else(older).map(|why| (install.clone(), why))
+        // A package that is pinned to a source must not move to another one during an outage.
+        let reserved = || {
+            let preferred = search.with_stale.candidate(&install.name, &install.arch)?;
+            let text = "apt's preferences take it from a source that is broken";
+            let is_beyond = deb_version::compare(&install.to, preferred).is_gt();
+            is_beyond.then(|| Objection::new(Code::Pinned, text))
+        };
+        rules
+            .objection(candidate)
+            .or_else(older)
+            .or_else(reserved)
+            .map(|why| (install.clone(), why))
     };
     let mut refused: Vec<_> = installs.iter().filter_map(objection).collect();
     let disputed = |install: &&Install| {
@@ -277,8 +308,6 @@ pub(super) fn exact(install: &Install) -> String {
 }
 
 pub(super) fn file_of<'a>(install: &Install, files: &'a [Uri]) -> Option<&'a Uri> {
-    let same = |file: &&Uri| {
-        (&file.name, &file.arch, &file.version) == (&install.name, &install.arch, &install.to)
-    };
-    files.iter().find(same)
+    let same = files.iter().filter(|file| file.name == install.name && file.version == install.to);
+    variants::select_file(same.map(|file| (file.arch.as_str(), file)), &install.arch)
 }

@@ -26,6 +26,12 @@ impl Install {
     pub fn is_downgrade(&self) -> bool {
         self.from.as_ref().is_some_and(|from| deb_version::compare(from, &self.to).is_gt())
     }
+
+    /// It would replace the same version, with another build.
+    #[must_use]
+    pub fn is_reinstall(&self) -> bool {
+        self.from.as_ref() == Some(&self.to)
+    }
 }
 
 /// All of a simulation.

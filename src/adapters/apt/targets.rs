@@ -1,13 +1,12 @@
-//! The lists that apt would fetch, and what is known of the archives that they are of
-//! (`apt-get indextargets`).
+//! The package lists that apt would fetch (`apt-get indextargets`).
 
-use std::{collections::BTreeMap, fs, path::Path};
-
-use super::{AptError, apt_get, entries::Entry, program};
-use crate::{
-    adapters::{command::Command, layout::Layout},
-    core::packages::choice::Release,
+use std::{
+    fs,
+    path::{Path, PathBuf},
 };
+
+use super::{AptError, apt_get, entries::Entry};
+use crate::adapters::layout::Layout;
 
 /// One list of packages, as the system's sources name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,69 +19,49 @@ pub(super) struct Target {
     pub name: String,
     /// What the names of its files among the lists begin with.
     pub files: String,
-    /// `main`; a flat archive has none.
-    pub component: String,
+    /// The list's file, without the extension of its compression.
+    pub list: PathBuf,
 }
 
-const FIELDS: &str = "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)\t$(COMPONENT)\t\
-                      $(ORIGIN)\t$(LABEL)\t$(SUITE)\t$(CODENAME)";
+const FIELDS: &str = "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)";
 
-/// What an archive says of itself, by its address and component.
-pub(super) type Known = BTreeMap<(String, String), Release>;
-
-/// All that the system's sources name, whether or not it was ever there.
-pub(super) async fn all(layout: &Layout) -> Result<Vec<Target>, AptError> {
-    let apt_get = apt_get::with_our_lists(layout, "apt-get");
-    let lines = ask(apt_get, &["--no-release-info"]).await?;
-    Ok(lines.lines().filter_map(|line| Some(target(line)?.0)).collect())
-}
-
-/// What our own lists know of the archives, or the system's do.
-pub(super) async fn known(layout: &Layout) -> Result<Known, AptError> {
-    let mut known = Known::new();
-    // The later one counts.
-    for apt_get in [program::program(layout, "apt-get"), apt_get::with_our_lists(layout, "apt-get")]
-    {
-        let lines = ask(apt_get, &[]).await?;
-        let found = lines.lines().filter_map(target).filter(|(_, release)| {
-            // Without a Release file nothing is filled in.
-            !release.suite.is_empty() || !release.codename.is_empty() || !release.origin.is_empty()
-        });
-        known.extend(found.map(|(target, release)| ((target.base, target.component), release)));
+/// All lists that the system's sources name, fetched or not; or apt's errors if it cannot read the
+/// sources.
+pub(super) async fn all(layout: &Layout) -> Result<Result<Vec<Target>, String>, AptError> {
+    let query = apt_get::with_our_lists(layout, "apt-get")
+        .args(["indextargets", "--no-release-info", "--format", FIELDS])
+        .arg("Identifier: Packages");
+    let done = query.finish().await?;
+    if !done.status.success() {
+        return Ok(Err(done.stderr));
     }
-    Ok(known)
+    Ok(Ok(done.stdout.lines().filter_map(target).collect()))
 }
 
-async fn ask(apt_get: Command, options: &[&str]) -> Result<String, AptError> {
-    let asked = apt_get.arg("indextargets").args(options).args(["--format", FIELDS]);
-    Ok(asked.arg("Identifier: Packages").output().await?)
-}
-
-fn target(line: &str) -> Option<(Target, Release)> {
+fn target(line: &str) -> Option<Target> {
     let fields = line.split('\t').map(|field| if field.starts_with("$(") { "" } else { field });
     let fields: Vec<&str> = fields.collect();
-    let [entry, base, address, release, file, key, component, of @ ..] = fields.as_slice() else {
-        return None;
-    };
-    let [origin, label, suite, codename] = of else { return None };
+    let [entry, base, address, release, file, key] = fields.as_slice() else { return None };
     let (path, place) = entry.rsplit_once(':')?;
-    let says = Release {
-        origin: (*origin).to_owned(),
-        label: (*label).to_owned(),
-        suite: (*suite).to_owned(),
-        codename: (*codename).to_owned(),
-        component: (*component).to_owned(),
-        site: sites(address),
-        base: (*address).to_owned(),
-    };
-    let target = Target {
+    Some(Target {
         entry: (path.to_owned(), place.parse().ok()?),
-        base: (*base).to_owned(),
+        base: without_credentials(base),
         name: format!("{address} {release}"),
-        files: file.strip_suffix(&key.replace('/', "_"))?.to_owned(),
-        component: (*component).to_owned(),
-    };
-    Some((target, says))
+        files: file.strip_suffix(&key.replace('/', "_")).unwrap_or(file).to_owned(),
+        list: PathBuf::from(file),
+    })
+}
+
+/// Removes `user:password@` from each address in a text. apt does so only in some of its messages.
+pub(super) fn without_credentials(text: &str) -> String {
+    let parts = text.split("://").enumerate().map(|(index, part)| {
+        let end = part.find(|letter: char| letter == '/' || letter.is_whitespace());
+        match part[..end.unwrap_or(part.len())].rfind('@') {
+            Some(at) if index > 0 => &part[at + 1..],
+            _ => part,
+        }
+    });
+    parts.collect::<Vec<_>>().join("://")
 }
 
 impl Target {
@@ -93,7 +72,8 @@ impl Target {
 
     /// Is a line of apt's about this archive?
     pub fn is_named_in(&self, line: &str) -> bool {
-        line.contains(&self.base) || line.contains(&format!("{} ", self.name))
+        let mut names = [" ", "/"].iter().map(|next| format!("{}{next}", self.name));
+        line.contains(&self.base) || names.any(|name| line.contains(&name))
     }
 }
 
@@ -117,17 +97,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_that_was_never_there_has_said_nothing() {
-        let line = "/etc/apt/sources.list:3\thttp://h/d/dists/x/\thttp://h/d\tx\t\
-                    /lists/h_d_dists_x_main_binary-amd64_Packages\tmain/binary-amd64/Packages\tmain\t\
-                    $(ORIGIN)\t$(LABEL)\t$(SUITE)\t$(CODENAME)";
-        let (found, release) = target(line).unwrap();
+    fn a_target_is_recognized_in_apts_messages() {
+        let line = "/etc/apt/sources.list:3\thttp://u:p@h/d/dists/x/\thttp://h/d\tx\t\
+                    /lists/h_d_dists_x_main_binary-amd64_Packages\tmain/binary-amd64/Packages";
+        let found = target(line).unwrap();
         assert_eq!(found.entry, ("/etc/apt/sources.list".to_owned(), 3));
         assert_eq!(found.files, "/lists/h_d_dists_x_");
-        assert_eq!((release.origin.as_str(), release.site.as_str()), ("", "h"));
+        assert!(found.is_named_in("Err:3 http://h/d x/main amd64 Packages"));
         assert!(found.is_named_in("E: Failed to fetch http://h/d/dists/x/InRelease  gone"));
         assert!(found.is_named_in("Err:2 http://h/d x InRelease"));
         assert!(!found.is_named_in("Err:2 http://h/d x-updates InRelease"));
+    }
+
+    #[test]
+    fn only_credentials_are_removed_from_a_text() {
+        let text = "a@b http://u:p@w@h/x@y and https://h2 <t@example.com> ftp://u@h3";
+        let expected = "a@b http://h/x@y and https://h2 <t@example.com> ftp://h3";
+        assert_eq!(without_credentials(text), expected);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! To apt it is one version, and it says only where it would take it from. So it is asked once more, with
 //! lists in which the other archives have no packages.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::symlink};
+use std::{collections::BTreeSet, path::Path};
 
 use super::{
     AptError, apt_get, durable, releases,
@@ -18,16 +18,9 @@ pub(super) async fn wanted(
     exact: impl Iterator<Item = String>,
 ) -> Result<Vec<Uri>, AptError> {
     let dir = layout.wanted();
-    durable::fresh_folder(&dir)?;
     let unwanted = unwanted(layout, rules).await?;
-    let entries = fs::read_dir(layout.lists()).map_err(AptError::io("read", layout.lists()))?;
-    for entry in entries {
-        let file = entry.map_err(AptError::io("read", layout.lists()))?;
-        if !unwanted.contains(&file.path().display().to_string()) {
-            let link = dir.join(file.file_name());
-            symlink(file.path(), &link).map_err(AptError::io("link", link))?;
-        }
-    }
+    let is_wanted = |file: &Path| !unwanted.contains(&file.display().to_string());
+    durable::link_files(&apt_get::lists(layout), &dir, is_wanted)?;
     let lists = format!("Dir::State::Lists={}", dir.display());
     let apt_get = apt_get::with_our_lists(layout, "apt-get")
         .args(["-o", &lists])

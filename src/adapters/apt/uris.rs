@@ -15,7 +15,7 @@ pub struct Uri {
     pub name: String,
     /// Version.
     pub version: String,
-    /// Debian architecture.
+    /// Debian architecture, or a [variant](super::variants) of it.
     pub arch: String,
     /// Bytes.
     pub size: u64,

@@ -11,6 +11,7 @@ use super::{
     installed::{self, Installed},
     plans, program, removals,
     repository::{self, Repository},
+    variants,
 };
 use crate::{
     adapters::{
@@ -62,7 +63,7 @@ pub async fn survey(layout: &Layout, plan: &Plan) -> Result<Survey, AptError> {
     let replaced = plan.packages.iter().filter_map(|package| earlier(package, &have));
     let wanted: Vec<PackageChange> =
         replaced.chain(plan.removes.iter().map(Removal::reversed)).collect();
-    let archived = from_archive(layout, &wanted).await?;
+    let archived = from_archive(layout, &wanted, &have).await?;
     let others = wanted.into_iter().filter(|wanted| !archived.iter().any(|p| same(p, wanted)));
     // Packing saves at least a third of all but what is packed already.
     let weigh = |wanted: PackageChange| {
@@ -238,6 +239,7 @@ fn same(a: &PackageChange, b: &PackageChange) -> bool {
 async fn from_archive(
     layout: &Layout,
     wanted: &[PackageChange],
+    have: &[Installed],
 ) -> Result<Vec<PackageChange>, AptError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
@@ -246,7 +248,22 @@ async fn from_archive(
     let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
     // A version it knows nothing of makes it fail; what it prints of the others counts.
     let shown = show.finish().await?.stdout;
-    Ok(wanted.iter().filter_map(|wanted| archived(wanted, &shown)).collect())
+    let found: Vec<_> = wanted.iter().filter_map(|wanted| archived(wanted, &shown)).collect();
+    let (same, other): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|package| is_installed_variant(package, &shown, have));
+    // A rollback should restore the build that ran before, but another variant is better than none.
+    let repack = program::program(layout, "dpkg-repack").arg("--version");
+    if other.is_empty() || repack.finish().await.is_ok() {
+        return Ok(same);
+    }
+    Ok([same, other].concat())
+}
+
+/// Whether the archive's file of a package is for the same CPU variant as the installed one.
+fn is_installed_variant(package: &PackageChange, shown: &str, have: &[Installed]) -> bool {
+    let stanza = control::archived((&package.name, &package.arch, &package.to), shown);
+    let variant = variants::of_stanza(stanza.unwrap_or_default());
+    installed::find(have, package).is_none_or(|have| have.variant == variant)
 }
 
 /// What the archive says of a package.
@@ -290,8 +307,10 @@ async fn repacked(
     }
     let place = repository::deb_path(&dir, &wanted);
     // Its exit status is no proof: of a package that is not wholly installed it makes nothing.
+    let mut files = download::files_in(&incoming)?;
+    files.retain(|file| file.extension().is_some_and(|end| end == "deb"));
     if !done.status.success()
-        || download::take(&download::files_in(&incoming)?, &wanted, &place).is_err()
+        || files.first().is_none_or(|deb| download::take(deb, &place).is_err())
     {
         let said = last_lines(done.said(), 2);
         return missing(format!("dpkg-repack makes no package of it: {said}"));
@@ -306,6 +325,18 @@ async fn repacked(
 mod tests {
     use super::*;
     use crate::core::packages::plan::testing;
+
+    #[test]
+    fn the_archives_cpu_variant_is_compared_with_the_installed_one() {
+        let shown = include_str!("../../../tests/fixtures/apt/debian-testing/variant-show.txt");
+        let have =
+            include_str!("../../../tests/fixtures/apt/debian-testing/variant-dpkg-query.txt");
+        let have = installed::parse(have).unwrap();
+        for (name, version, expected) in [("lab-fast", "1:1.0", true), ("lab-same", "1.0", false)] {
+            let wanted = testing::change(name, "amd64", Some("3"), version);
+            assert_eq!(is_installed_variant(&wanted, shown, &have), expected, "{name}");
+        }
+    }
 
     #[test]
     fn what_dpkg_alone_knows_of_is_not_in_the_archive() {

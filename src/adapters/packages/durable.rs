@@ -50,6 +50,24 @@ pub fn fresh_folder(path: &Path) -> Result<(), PackageError> {
     folder(path)
 }
 
+/// Fills the directory `to` with links to the files of `from` that `keep` accepts.
+pub fn link_files(
+    from: &Path,
+    to: &Path,
+    keep: impl Fn(&Path) -> bool,
+) -> Result<(), PackageError> {
+    fresh_folder(to)?;
+    for entry in fs::read_dir(from).map_err(PackageError::io("read", from))? {
+        let file = entry.map_err(PackageError::io("read", from))?;
+        if keep(&file.path()) {
+            let link = to.join(file.file_name());
+            std::os::unix::fs::symlink(file.path(), &link)
+                .map_err(PackageError::io("link", link))?;
+        }
+    }
+    Ok(())
+}
+
 /// Removes a file or a folder with all it holds; it need not exist.
 pub fn remove(path: &Path) -> Result<(), PackageError> {
     let removed = match fs::symlink_metadata(path) {

@@ -116,6 +116,11 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     /// What should this node install? Refreshes private lists; nothing of the system's is changed.
     fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved>;
 
+    /// The CPU variants (`amd64v3`) whose packages the system takes, the preferred one first.
+    fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
+        Box::pin(ready(Ok(Vec::new())))
+    }
+
     /// What people should know of the last check, beside its answer.
     fn notes(&self) -> Vec<Verdict> {
         Vec::new()

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     adapters::{
-        apt::set::installed_set,
+        apt::set::{InstalledSet, installed_set},
         channel::publisher::{Lifetimes, Publisher},
         packages::this_system,
     },
@@ -25,7 +25,7 @@ pub(super) fn open(folder: &Path) -> Result<Publisher, CliError> {
 pub(super) async fn this_machine() -> Result<Set, CliError> {
     let system = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
     let known = installed_set().await.map_err(|error| CliError::Failed(chain(&error)))?;
-    let (packages, unknown) = known;
+    let InstalledSet { known: packages, unknown, variant } = known;
     for package in unknown {
         writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;
     }
@@ -33,7 +33,7 @@ pub(super) async fn this_machine() -> Result<Set, CliError> {
         let said = "the archives of this machine know none of its packages: apt-get update";
         return Err(CliError::Failed(said.to_owned()));
     }
-    let (distribution, arch) = system;
+    let (distribution, arch) = (system.0, variant.unwrap_or(system.1));
     let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
     Ok(Set { distribution: id, codename, arch, archives, packages, image: None })
 }

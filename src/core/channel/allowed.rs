@@ -31,6 +31,8 @@ pub struct Allowed {
     packages: Option<BTreeMap<String, Package>>,
     /// The machine's own architecture.
     native: String,
+    /// The machine's CPU variant, if the release has no set for it.
+    missing_variant: Option<String>,
     back: bool,
     /// Archives that the packages are in, beside the node's own.
     pub archives: Vec<Archive>,
@@ -44,11 +46,12 @@ impl Allowed {
         channel: &str,
         release: &Release,
         system: &(Distribution, String),
+        variants: &[String],
         back: bool,
     ) -> Self {
         let (distribution, arch) = system;
         let version = &release.version;
-        let Some(set) = release.set(distribution, arch) else {
+        let Some(set) = release.usable_sets(system, variants).next() else {
             let Distribution { id, codename, .. } = distribution;
             return Self::nothing(format!(
                 "release {version} of {channel} has nothing for {id} {codename} ({arch})"
@@ -59,6 +62,7 @@ impl Allowed {
             words: format!("release {version} of {channel}"),
             packages: Some(packages.collect()),
             native: arch.clone(),
+            missing_variant: variants.first().filter(|variant| **variant != set.arch).cloned(),
             back,
             archives: set.archives.clone(),
         }
@@ -71,6 +75,7 @@ impl Allowed {
             words: why,
             packages: None,
             native: String::new(),
+            missing_variant: None,
             back: false,
             archives: Vec::new(),
         }
@@ -111,7 +116,13 @@ impl Allowed {
     pub fn file_objection(&self, package: &str, sha256: Option<&str>) -> Option<String> {
         let known = self.packages.as_ref()?.get(package)?;
         let same = sha256.is_some_and(|sha256| sha256.eq_ignore_ascii_case(&known.sha256));
-        (!same).then(|| format!("the archive's file of it is not the one that {} has", self.words))
+        let advice = self.missing_variant.as_ref().map_or_else(String::new, |variant| {
+            format!(
+                "; this machine takes {variant} packages, so the release needs a set for {variant}"
+            )
+        });
+        let words = &self.words;
+        (!same).then(|| format!("the archive's file of it is not the one that {words} has{advice}"))
     }
 
     /// Whether two names (`name:arch`) are of one installed package, which may be for each architecture
@@ -168,6 +179,10 @@ mod tests {
     }
 
     fn allowed(codename: &str) -> Allowed {
+        Allowed::by("stable", &release(), &system(codename), &[], false)
+    }
+
+    fn release() -> Release {
         let package = Package {
             name: "openssl".to_owned(),
             arch: "amd64".to_owned(),
@@ -183,8 +198,25 @@ mod tests {
             packages: vec![package],
             image: None,
         };
-        let release = Release::new(Version::new(2026, 9, 0), Timestamp::UNIX_EPOCH, vec![set]);
-        Allowed::by("stable", &release, &system(codename), false)
+        Release::new(Version::new(2026, 9, 0), Timestamp::UNIX_EPOCH, vec![set])
+    }
+
+    #[test]
+    fn a_machine_with_a_cpu_variant_prefers_the_set_of_that_variant() {
+        let (plain, fast, variants) = ("0f".repeat(32), "1f".repeat(32), ["amd64v3".to_owned()]);
+        let objection = |release: &Release, variants: &[String], sha256: &str| {
+            Allowed::by("stable", release, &system("bookworm"), variants, false)
+                .file_objection("openssl:amd64", Some(sha256))
+        };
+        let mut release = release();
+        assert_eq!(objection(&release, &variants, &plain), None);
+        assert!(objection(&release, &variants, &fast).unwrap().ends_with("a set for amd64v3"));
+        let mut set = Set { arch: "amd64v3".to_owned(), ..release.sets[0].clone() };
+        set.packages[0].sha256.clone_from(&fast);
+        release.sets.push(set);
+        assert_eq!(objection(&release, &variants, &fast), None);
+        assert_eq!(objection(&release, &[], &plain), None);
+        assert!(objection(&release, &[], &fast).is_some());
     }
 
     #[test]

@@ -82,7 +82,7 @@ pub struct Set {
     pub distribution: String,
     /// Its release, `VERSION_CODENAME`: `bookworm`.
     pub codename: String,
-    /// The machine's architecture, as dpkg has it: `amd64`.
+    /// The machine's architecture, as dpkg has it (`amd64`), or a CPU variant of it (`amd64v3`).
     pub arch: String,
     /// Archives that the packages are in, where the node's own do not have them (any more).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -183,6 +183,16 @@ impl Release {
                 && set.codename == distribution.codename
                 && set.arch == arch
         })
+    }
+
+    /// The sets that a machine can use, the best first: those of its CPU variants, then that of its
+    /// architecture.
+    pub fn usable_sets<'a>(
+        &'a self,
+        (distribution, arch): &'a (Distribution, String),
+        variants: &'a [String],
+    ) -> impl Iterator<Item = &'a Set> {
+        variants.iter().chain([arch]).filter_map(|arch| self.set(distribution, arch))
     }
 }
 

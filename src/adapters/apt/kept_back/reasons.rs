@@ -59,6 +59,8 @@ pub(crate) async fn explain(
             kept.entry(package).or_insert(pinned);
         }
     }
+    // Another build of the installed version is not an update.
+    kept.retain(|_, entry| entry.installed.as_ref() != Some(&entry.version));
     let mut kept: Vec<KeptBack> = kept.into_values().collect();
     let hiding = !(search.refused.is_empty() && search.needed.is_empty());
     alone::say_more(layout, &mut kept, hiding, &search.needed).await?;
