@@ -196,7 +196,7 @@ test-vm: boot boot-lvm boot-zfs boot-kexec boot-slots boot-slots-13 boot-slots-u
 test-next: deps $(DEB)
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
 	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
-NEXT := bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
+NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
 
 ## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu; not a part of `make test`
 .PHONY: test-oldest

@@ -153,11 +153,19 @@ class Repo:
             packages = "".join(map(self.stanza, sorted((self._tree / "pool").glob("*.deb"))))
             self._suite("lab", packages, self.release, more)
 
+    def architectures(self) -> tuple[str, ...]:
+        """The architectures that have an index."""
+        return architecture(), "all"
+
+    def index(self, packages: str, architecture: str) -> str:
+        """The index of one architecture, given the entries of all packages."""
+        return packages
+
     def _suite(self, suite: str, packages: str, says: dict[str, str], more: str = "") -> None:
-        for component, of in itertools.product(self.components, ("all", architecture())):
+        for component, of in itertools.product(self.components, self.architectures()):
             place = self._tree / f"dists/{suite}/{component}/binary-{of}"
             place.mkdir(parents=True, exist_ok=True)
-            index = packages.encode() if component == "main" else b""
+            index = self.index(packages, of).encode() if component == "main" else b""
             _index(place / "Packages", index)
             _index(place / "Packages.gz", gzip.compress(index, mtime=0))
         self._sign(more.encode() + _release(self._tree / "dists" / suite, says), "archive", suite)
@@ -279,7 +287,8 @@ def _stanza_as_of(tree: Path, deb: Path, _changed: int) -> str:
 def _release(suite: Path, says: dict[str, str]) -> bytes:
     lines = [*(f"{name}: {value}" for name, value in says.items()), f"Date: {formatdate(usegmt=True)}"]
     components = " ".join(sorted(folder.name for folder in suite.iterdir() if folder.is_dir()))
-    lines += [f"Architectures: {architecture()} all", f"Components: {components}", "Acquire-By-Hash: yes", "SHA256:"]
+    architectures = " ".join(sorted(folder.name.removeprefix("binary-") for folder in suite.glob("main/binary-*")))
+    lines += [f"Architectures: {architectures}", f"Components: {components}", "Acquire-By-Hash: yes", "SHA256:"]
     for file in sorted(suite.glob("*/*/Packages*")):
         content = file.read_bytes()
         lines.append(f" {hashlib.sha256(content).hexdigest()} {len(content)} {file.relative_to(suite)}")

@@ -107,11 +107,11 @@ class Archive(Repo):
 class Ubuntu:
     """The archives of a release, and nodes that know them."""
 
-    def __init__(self, lab: Lab, release: Release, port: int) -> None:
+    def __init__(self, lab: Lab, release: Release, port: int, archive: type[Archive] = Archive) -> None:
         self._lab = lab
         self.release = release
-        self.archive = Archive(lab, f"ubuntu-{release.version}", port, release, ["", "-updates", "-backports"])
-        self.security = Archive(lab, f"security-{release.version}", port + 1, release, ["-security"])
+        self.archive = archive(lab, f"ubuntu-{release.version}", port, release, ["", "-updates", "-backports"])
+        self.security = archive(lab, f"security-{release.version}", port + 1, release, ["-security"])
 
     def close(self) -> None:
         """Stops the servers."""
