@@ -44,7 +44,7 @@ def scenario(lab: Lab) -> None:
 
     # The canary and the archive move on before a follower installs a version that it has staged.
     late = followers[0]
-    late.rebootctl("halt", "--reason", "not yet")
+    late.run("systemd-run", "--unit=lab-busy", "systemd-inhibit", "--what=shutdown", "sleep", "infinity")
     lab.offer("4.0", GOOD)
     until("the follower has staged it", lambda: len((late.status()["staged"] or {}).get("packages", [])) == len(GOOD), 120, 0.5)
     canary.run("apt-mark", "hold", "lab-tool")
@@ -53,7 +53,8 @@ def scenario(lab: Lab) -> None:
     lab.offer("4.1", GOOD)
     until("the canary has moved on", lambda: on(canary, "4.1", ["lab-app"]) and canary.phase() == "steady", 120, 0.3)
     late.look()
-    late.rebootctl("resume")
+    late.run("systemctl", "stop", "lab-busy.service")
+    late.look()
     until("the follower has the staged version", lambda: on(late, "4.0", ["lab-tool"]), 120, 0.3, late.status)
     until("it says that it is behind", lambda: late.explain()["verdict"]["code"] == "canary-waits", 120, 0.3, late.explain)
 
