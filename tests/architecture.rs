@@ -45,7 +45,18 @@ const BESIDE_SUBJECTS: &[(&str, &[&str])] = &[
     ),
     (
         "executor",
-        &["answer", "calls", "context", "error", "object", "own_unit", "rules", "serve", "service"],
+        &[
+            "answer",
+            "calls",
+            "context",
+            "error",
+            "object",
+            "own_unit",
+            "rules",
+            "serve",
+            "service",
+            "work_lock",
+        ],
     ),
 ];
 
