@@ -35,6 +35,8 @@ mod zones;
 
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 pub use self::show::Effective;
 pub use error::{ConfigError, ConfigErrors, EXIT_CODE, Kind};
 pub use keys::known_keys;
@@ -60,6 +62,24 @@ pub struct Loaded {
     pub files: Vec<PathBuf>,
     /// What they say in vain.
     pub replaced: Vec<Replaced>,
+    /// The contents of `files`.
+    pub sources: Sources,
+}
+
+/// The paths and contents of a configuration's files, as they were read; the weakest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sources(Vec<(String, String)>);
+
+impl Sources {
+    /// Evaluates the contents again, in the present time zone of the machine at `root`. Reads no configuration file.
+    pub fn evaluate(&self, root: &Path) -> Result<Loaded, ConfigErrors> {
+        let layer = |(path, text): &(String, String)| Layer {
+            path: Path::new(path).into(),
+            text: text.clone(),
+        };
+        let layers: Vec<Layer> = self.0.iter().map(layer).collect();
+        assemble(&layers, &Zones::new(root), Vec::new())
+    }
 }
 
 /// Reads the configuration of the machine whose root directory is `root` (`/`, except in tests).
@@ -105,7 +125,9 @@ fn assemble(
     replaced.retain(|one| !one.place.file.ends_with(layers::BUILT_IN));
     let keys = merged.effective();
     let files = files.into_iter().map(Path::to_owned).collect();
-    Ok(Loaded { settings: merged.into_settings(), keys, files, replaced })
+    let source = |layer: &Layer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
+    let sources = Sources(layers.iter().map(source).collect());
+    Ok(Loaded { settings: merged.into_settings(), keys, files, replaced, sources })
 }
 
 impl Loaded {

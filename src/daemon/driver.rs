@@ -33,7 +33,7 @@ use crate::{
         },
     },
     config::{
-        self,
+        self, Loaded, Sources,
         settings::{Settings, Strategy},
     },
     core::{
@@ -78,6 +78,8 @@ pub struct Agent {
     settings: Settings,
     /// Settings that choose another lock, kept until this node has no slot and no ticket.
     pending: Option<Settings>,
+    /// The files behind `pending`, or else behind `settings`.
+    sources: Sources,
     config_problem: Option<String>,
     policy: Policy,
     state: State,
@@ -102,7 +104,8 @@ pub struct Agent {
 impl Agent {
     /// Reads configuration and state, and takes the agent's name on the bus.
     pub async fn start(paths: Paths) -> Result<Self, AgentError> {
-        let (loaded, config_problem) = last_good::load(&paths).map_err(AgentError::Config)?;
+        let (Loaded { settings: loaded, sources, .. }, config_problem) =
+            last_good::load(&paths).map_err(AgentError::Config)?;
         let (node, name) = (node::id()?, node::name()?);
         let bus = zbus::Connection::system().await?;
         // sd_booted(3): nobody else soft-reboots.
@@ -149,6 +152,7 @@ impl Agent {
             bus: bus.clone(),
             settings,
             pending,
+            sources,
             config_problem,
             policy,
             state,
@@ -235,7 +239,7 @@ impl Agent {
                     if found != zone {
                         info!("the time zone has changed");
                         zone = found;
-                        self.reload()?;
+                        self.follow_time_zone()?;
                     }
                 }
                 _ = reload.recv() => self.reload()?,
@@ -384,29 +388,43 @@ impl Agent {
         });
     }
 
+    /// Moves windows and freezes to the new time zone. Edits that nobody has reloaded stay out.
+    fn follow_time_zone(&mut self) -> Result<(), AgentError> {
+        match self.sources.evaluate(&self.paths.config_root) {
+            Ok(loaded) => self.apply_settings(loaded.settings),
+            Err(errors) => self.refuse_reload(chain(&errors)),
+        }
+    }
+
     /// Takes a changed configuration, or keeps the old one and says why.
     fn reload(&mut self) -> Result<(), AgentError> {
         match config::load(&self.paths.config_root) {
             Ok(loaded) => {
                 last_good::keep(&self.paths, &loaded);
                 self.config_problem = None;
-                if loaded.settings.lock_choice() == self.settings.lock_choice() {
-                    self.pending = None;
-                    return self.adopt(loaded.settings);
-                }
-                let waits = !self.may_adopt(&loaded.settings);
-                self.pending = Some(loaded.settings);
-                if waits {
-                    // A waiter leaves the queue; a cycle under way ends with the lock it began with.
-                    self.policy.act = false;
-                    let why = "another lock is configured: in force once this node has no slot";
-                    info!("{why}");
-                    self.config_problem = Some(why.to_owned());
-                }
-                self.take(Event::PolicyChanged).map(drop)
+                self.sources = loaded.sources;
+                self.apply_settings(loaded.settings)
             }
             Err(errors) => self.refuse_reload(chain(&errors)),
         }
+    }
+
+    /// Puts `settings` in force, or makes them pending if they choose another lock.
+    fn apply_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
+        if settings.lock_choice() == self.settings.lock_choice() {
+            self.pending = None;
+            return self.adopt(settings);
+        }
+        let waits = !self.may_adopt(&settings);
+        self.pending = Some(settings);
+        if waits {
+            // A waiter leaves the queue; a cycle under way ends with the lock it began with.
+            self.policy.act = false;
+            let why = "another lock is configured: in force once this node has no slot";
+            info!("{why}");
+            self.config_problem = Some(why.to_owned());
+        }
+        self.take(Event::PolicyChanged).map(drop)
     }
 
     /// Whether these settings, which differ in the lock or in how it is reached, may come into force.

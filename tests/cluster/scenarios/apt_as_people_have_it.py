@@ -131,13 +131,15 @@ def closed_file(lab: Lab, node: Node) -> None:
 
 
 def time_zone(lab: Lab, node: Node) -> None:
-    """Another time zone counts at once."""
+    """Another time zone counts at once, and brings no edit into force that was not reloaded."""
     node.write(DROP_IN, '[[window]]\nstart = "02:00"\nlength = "1h"\n')
     node.script("timedatectl set-timezone UTC; systemctl reload lockkeeperd")
     window = lambda: node.status()["window"]  # noqa: E731
     before = until("there is a window", lambda: window() != "always open" and window(), 20)
+    node.write(DROP_IN, "")
     node.script("timedatectl set-timezone Asia/Kolkata")
     until("the window has moved", lambda: window() != before, 20, seen=window)
+    assert window() != "always open" and "were changed" in node.status()["config_problem"], node.status()
 
 
 def uncommitted(lab: Lab, node: Node) -> None:
