@@ -18,6 +18,8 @@ mod support;
 
 #[path = "core/by_hand.rs"]
 mod by_hand;
+#[path = "core/clones.rs"]
+mod clones;
 #[path = "core/complete.rs"]
 mod complete;
 #[path = "core/doctor.rs"]

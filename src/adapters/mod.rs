@@ -17,6 +17,7 @@ pub mod digest;
 pub mod dnf;
 pub mod foreground;
 pub mod forgets;
+pub mod hardware;
 mod http;
 pub mod image_slots;
 pub mod kernel;

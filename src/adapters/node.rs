@@ -11,7 +11,8 @@ use std::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use crate::core::{digest::hex, fleet::record::Versions};
+use super::{hardware, systemd::boot};
+use crate::core::{cycle::identity::Fingerprint, digest::hex, fleet::record::Versions};
 
 /// lockkeeper's application id (made once with `systemd-id128 new`); part of every node id, so it
 /// must never change.
@@ -87,6 +88,17 @@ pub fn is_plain(word: &str) -> bool {
 /// Host name, as the kernel has it.
 pub fn name() -> Result<String, NodeError> {
     Ok(read(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
+}
+
+/// The properties that tell this machine from a clone of it.
+pub fn fingerprint() -> Result<Fingerprint, NodeError> {
+    let container = boot::container();
+    Ok(Fingerprint {
+        node: id()?,
+        hardware: hardware::mac_addresses(Path::new("/sys/class/net"), container.as_deref()),
+        name: name()?,
+        addresses: addresses().unwrap_or_default().iter().map(IpAddr::to_string).collect(),
+    })
 }
 
 /// What this machine runs.

@@ -14,6 +14,7 @@ use super::{
     beginning, connect,
     disk::{self, Disk},
     error::AgentError,
+    identity,
     input::{Input, now},
     last_good, messages, notes,
     paths::Paths,
@@ -40,20 +41,23 @@ use crate::{
         channel::followed,
         container_images::pull,
         cycle::{
+            adopt::{joins_queue, renew_nonce},
             event::{Ask, Event},
+            identity::Fingerprint,
             invariants,
             policy::Policy,
             progress::Progress,
             resume::resume,
-            state::{FILE, Phase, SCHEMA, State, Task},
+            state::{FILE, Phase, State, Task},
             step::{Step, next_wakeup, step},
-            verdict::Verdict,
+            verdict::{Verdict, Word},
         },
+        fleet::duplicates,
         lock::{
             change::{AdminOp, Change},
             halts::Halts,
             overdue::Overdue,
-            semaphore::Views,
+            semaphore::{SlotsView, Views},
         },
         reboot::{reboot_kind, stale::Report},
         time::{Mono, Now},
@@ -94,6 +98,7 @@ pub struct Agent {
     images: pull::Report,
     release: followed::Report,
     notes: Vec<Verdict>,
+    duplicate_id: Option<Verdict>,
     disk: Disk,
     progress: Option<Progress>,
     snapshots: watch::Sender<Snapshot>,
@@ -114,17 +119,14 @@ impl Agent {
             Ok(true) | Err(_) => Systemd::new(bus.clone()).this_boot().await?,
         };
         let now = now();
-        let state = match state_file::read::<State>(&state_path(&paths), SCHEMA)? {
-            Some(state) => state,
-            None => State::new(node::nonce()?, boot.clone(), now),
-        };
+        let (stored, state) = identity::load_state(&paths.state_dir, &loaded, &boot, now).await?;
         let settings = beginning::in_force(&paths, &state, loaded.clone())?;
         let pending = (settings != loaded).then_some(loaded);
         let mut policy = connect::policy(&settings, &node, &name);
         policy.act &= pending.is_none();
         let store = Arc::new(configured::store(&settings, &paths.state_dir));
         let (sender, inputs) = mpsc::unbounded_channel();
-        let publisher = Publisher::start(node.clone());
+        let publisher = Publisher::start(node.clone(), sender.clone());
         let runner = Runner::new(
             bus.clone(),
             sender.clone(),
@@ -133,9 +135,7 @@ impl Agent {
             name,
             paths.state_dir.clone(),
         );
-        let in_fleet = matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock);
-        let outage = state.outage_in(&boot, now.wall).filter(|_| in_fleet);
-        let resumed = resume(State { outage, ..state.clone() }, &boot, &policy, now);
+        let resumed = resume(state.clone(), &boot, &policy, now);
         info!(
             "starting in phase {}, resuming as {}",
             state.phase.word(),
@@ -155,7 +155,7 @@ impl Agent {
             sources,
             config_problem,
             policy,
-            state,
+            state: stored.unwrap_or(state),
             store,
             last_look: None,
             overdue: Overdue::default(),
@@ -165,6 +165,7 @@ impl Agent {
             stale: Report::default(),
             images: pull::Report::default(),
             release: followed::Report::default(),
+            duplicate_id: None,
             disk,
             progress: None,
             snapshots,
@@ -190,7 +191,7 @@ impl Agent {
         let mut zone_looks = tokio::time::interval(ZONE_LOOKS);
         loop {
             self.adopt_pending()?;
-            Box::pin(self.give_back_what_came_back()).await;
+            Box::pin(self.release_stale_slot()).await;
             let at = now().mono;
             let wake = next_wakeup(&self.state, now()).since(at).max(Duration::from_millis(1));
             let wake = if self.disk.problem().is_some() { wake.min(disk::RETRY) } else { wake };
@@ -216,6 +217,11 @@ impl Agent {
                     Some(Input::Notes(notes)) => {
                         notes::store(&self.paths.state_dir, &notes);
                         self.notes = notes;
+                        self.publish(&self.state.clone(), now());
+                    }
+                    Some(Input::Duplicates(names)) => {
+                        let text = duplicates::sentence(&names);
+                        self.duplicate_id = text.map(|text| Verdict::new(Word::DuplicateMachineId, text));
                         self.publish(&self.state.clone(), now());
                     }
                     Some(Input::Progress(progress)) => {
@@ -285,6 +291,12 @@ impl Agent {
     /// Makes a step's state durable, then visible, and only then begins its effects.
     fn settle(&mut self, step: Step, now: Now) -> Result<(), AgentError> {
         let old = std::mem::replace(&mut self.state, step.state);
+        if joins_queue(&old, &self.state) {
+            // The slot is requested under the id that the agent started with, whatever the file says by now.
+            let fingerprint =
+                Fingerprint { node: self.policy.node.clone(), ..node::fingerprint()? };
+            renew_nonce(&mut self.state, node::nonce()?, fingerprint);
+        }
         self.disk.keep(&self.state, durable(&old) != durable(&self.state))?;
         self.runner.tell(&old, &self.state, &self.settings);
         self.publish(&old, now);
@@ -302,7 +314,9 @@ impl Agent {
                 .with_stale(&self.stale)
                 .with_images(&self.images)
                 .with_release(&self.release)
-                .with_notes(self.disk.problem().into_iter().chain(&self.notes))
+                .with_notes(
+                    self.disk.problem().into_iter().chain(&self.notes).chain(&self.duplicate_id),
+                )
                 .with_progress(self.progress.clone());
         snapshot.record = self.reporter.record(&snapshot, &self.policy, &self.settings, now);
         let before = self.snapshots.borrow().explanation.verdict.clone();
@@ -452,16 +466,17 @@ impl Agent {
     /// Gives back a slot that the lock says this node has though it needs none: the lock has gone back to an
     /// older copy of itself. Awaited here, so that none is asked for meanwhile; a write that comes too late
     /// finds the lock changed, and does nothing.
-    async fn give_back_what_came_back(&mut self) {
-        let (node, nonce) = (&self.policy.node, &self.state.nonce);
-        let held = |views: &Views| {
-            let held = views.iter().filter(|(_, view)| view.slots.held_by(node, nonce));
-            held.map(|(group, _)| group.clone()).collect::<Vec<_>>()
-        };
-        let groups = self.state.store.view.as_ref().map(held).unwrap_or_default();
-        if groups.is_empty() || self.state.phase != Phase::Steady {
+    async fn release_stale_slot(&mut self) {
+        let (Phase::Steady, Some(identity), Some(views)) =
+            (&self.state.phase, &self.state.identity, &self.state.store.view)
+        else {
             return;
-        }
+        };
+        let node = &self.policy.node;
+        let own_nonce = |view: &SlotsView| identity.nonce_of(view.slots.holder(node)?);
+        let Some(nonce) = views.values().find_map(own_nonce) else { return };
+        let held = views.iter().filter(|(_, view)| own_nonce(view) == Some(nonce));
+        let groups: Vec<String> = held.map(|(group, _)| group.clone()).collect();
         warn!(
             "the lock says that this node has a slot of {}, which it needs no more: it is given back",
             groups.join(", ")

@@ -29,6 +29,8 @@ pub(super) enum Input {
     Release(followed::Report),
     /// What a check has to say that changes nothing.
     Notes(Vec<Verdict>),
+    /// The host names of the machines that use this node id, if there are several machines.
+    Duplicates(Vec<String>),
     /// How far an effect has come; `None` when it has ended.
     Progress(Option<Progress>),
     /// An admin's wish, as an event; the answer says whether it is taken.

@@ -15,6 +15,7 @@ mod disk;
 mod driver;
 pub mod error;
 mod hooks;
+mod identity;
 mod input;
 mod last_good;
 mod messages;

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc::UnboundedSender, watch};
 use tracing::{debug, info};
 
+use super::input::Input;
 use crate::adapters::{
     lock::{NodeRecord, SlotStore},
     node,
@@ -41,11 +42,11 @@ pub struct Publisher {
 
 impl Publisher {
     /// Starts the task for one node.
-    pub fn start(node: String) -> Self {
+    pub(super) fn start(node: String, inputs: UnboundedSender<Input>) -> Self {
         let (wanted, wanted_rx) = watch::channel(None);
         let (written_tx, written) = watch::channel(Written::default());
         let (losses_tx, losses) = watch::channel(0);
-        tokio::spawn(publish(node, wanted_rx, written_tx, losses_tx));
+        tokio::spawn(publish(node, wanted_rx, written_tx, losses_tx, inputs));
         Self { instance: node::instance(), wanted, written, losses }
     }
 
@@ -90,8 +91,9 @@ async fn publish(
     mut wanted: watch::Receiver<Option<Item>>,
     written: watch::Sender<Written>,
     losses: watch::Sender<u64>,
+    inputs: UnboundedSender<Input>,
 ) {
-    let mut tries = 0;
+    let (mut tries, mut known_duplicates) = (0, Vec::new());
     loop {
         let Some(item) = wanted.borrow_and_update().clone() else {
             if wanted.changed().await.is_err() {
@@ -100,7 +102,11 @@ async fn publish(
             continue;
         };
         let pause = match item.store.publish(&node, &item.record).await {
-            Ok(()) => {
+            Ok(duplicates) => {
+                if duplicates != known_duplicates {
+                    known_duplicates.clone_from(&duplicates);
+                    let _ = inputs.send(Input::Duplicates(duplicates));
+                }
                 tries = 0;
                 let _ = written.send(Written { number: item.number, failure: None });
                 None

@@ -30,6 +30,9 @@ use crate::{
 /// In the service's `RuntimeDirectory`, so it goes away with the agent instead of growing stale.
 const METRICS: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
 
+/// The name of the timeline in the state directory.
+pub(super) const TIMELINE_FILE: &str = "timeline.json";
+
 /// No failure here stops the agent.
 #[derive(Debug)]
 pub(super) struct Reporter {
@@ -41,7 +44,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub(super) fn new(state_dir: &Path) -> Self {
-        let file = state_dir.join("timeline.json");
+        let file = state_dir.join(TIMELINE_FILE);
         let timeline = state_file::read(&file, SCHEMA).ok().flatten().unwrap_or_default();
         Self { file, timeline, metrics: String::new() }
     }

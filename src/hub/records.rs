@@ -46,11 +46,13 @@ impl Handler {
                     .relay(Relayed { node: id, heard: clock::wall(), record: Arc::new(record) })
                     .await
             }
-            None => self.store.forget_client(&id).await,
+            None => self.store.forget_client(&id).await.map(|()| Vec::new()),
         };
         kept.map_or_else(
             |error| failed(&error),
-            |()| Answer::json(&NodeAnswer { sends_messages: self.outbox.is_some() }),
+            |duplicates| {
+                Answer::json(&NodeAnswer { sends_messages: self.outbox.is_some(), duplicates })
+            },
         )
     }
 

@@ -117,7 +117,7 @@ impl Lock {
     }
 
     pub async fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
-        self.store.publish(node, record).await
+        self.store.publish(node, record).await.map(drop)
     }
 
     pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {

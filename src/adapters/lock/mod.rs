@@ -227,14 +227,19 @@ impl SlotStore {
     }
 
     /// Tells the fleet about this node. From the first call on that succeeds, and until the last clone of
-    /// this store is dropped, the node also counts as alive.
+    /// this store is dropped, the node also counts as alive. Returns the host names of the machines that
+    /// use this node id, if there are several machines.
     ///
     /// # Errors
     /// When the store cannot be reached or used.
-    pub async fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
+    pub async fn publish(
+        &self,
+        node: &str,
+        record: &NodeRecord,
+    ) -> Result<Vec<String>, StoreError> {
         match self {
             Self::Etcd(store) => store.publish(node, record).await,
-            Self::Local(store) => store.publish(node, record),
+            Self::Local(store) => store.publish(node, record).map(|()| Vec::new()),
             Self::FleetLock(store) => store.publish(node, Some(record)).await,
         }
     }
@@ -370,7 +375,7 @@ impl SlotStore {
             Self::Etcd(store) => store.say_goodbye(node).await,
             Self::Local(_) => Ok(()),
             // A record that stays behind holds nobody up, and expires.
-            Self::FleetLock(store) => store.publish(node, None).await.or(Ok(())),
+            Self::FleetLock(store) => store.publish(node, None).await.map(drop).or(Ok(())),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reads a whole fleet from any store.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tracing::warn;
 
@@ -9,6 +9,7 @@ use crate::{
     adapters::clock,
     core::{
         fleet::{
+            duplicates,
             overview::{Fleet, Machine},
             record::Relayed,
         },
@@ -54,13 +55,18 @@ impl SlotStore {
         Ok(self.history(group).await?.into_iter().filter(|entry| entry.node == node).collect())
     }
 
-    /// Keeps the record of a hub's client for 30 days.
-    pub async fn relay(&self, relayed: Relayed) -> Result<(), StoreError> {
+    /// Keeps the record of a hub's client for 30 days. Returns the same as [`Self::publish`].
+    pub async fn relay(&self, mut relayed: Relayed) -> Result<Vec<String>, StoreError> {
+        let previous = self.client(&relayed.node).await?.map(|previous| previous.record);
+        relayed.record =
+            Arc::new(duplicates::with_earlier_writers(&relayed.record, previous.as_deref()));
+        let names = duplicates::names(&relayed.record);
         match self {
             Self::Etcd(store) => store.relay(&relayed).await,
             Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.keep(relayed)),
             Self::FleetLock(store) => Err(store.cannot("keep the records of others")),
-        }
+        }?;
+        Ok(names)
     }
 
     /// The record of a hub's client. Only lockkeeper's own agents send one.

@@ -1,6 +1,6 @@
 //! `doctor`: gathers the facts; what they mean is decided in the core.
 
-use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path};
+use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
 use serde::Serialize;
 
@@ -35,7 +35,8 @@ use crate::{
     },
     core::{
         doctor::{
-            Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, examine, in_trouble, messages,
+            Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, duplicates, examine,
+            in_trouble, messages,
         },
         lock::semaphore::{MEMBERS_GROUP, SlotsView},
         workloads::outlook::Outlook,
@@ -43,6 +44,9 @@ use crate::{
     dbus::agent::{ControlProxy, StatusDoc, StatusProxy},
     observe::logging::chain,
 };
+
+/// The longest wait for the fleet's records.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What `doctor --json` prints.
 #[derive(Debug, Serialize)]
@@ -67,6 +71,12 @@ pub async fn doctor(
     };
     let mut findings = examine(&facts);
     messages::add(&mut findings, &Reach::of(target).message_problems().await);
+    // The other findings say why a fleet cannot be read.
+    if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
+        && let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_TIMEOUT, Reach::of(target).fleet()).await
+    {
+        duplicates::add(&mut findings, &fleet);
+    }
     let trouble = in_trouble(&findings);
     if json {
         print_json(&Document { schema: 1, trouble, findings: &findings })?;
@@ -306,8 +316,6 @@ fn agent(status: StatusDoc) -> Agent {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -73,6 +73,7 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
     .chain(retrying(state))
     .chain(last(state))
     .chain(down_without_slot(state, policy, now))
+    .chain(state.identity.as_ref().and_then(|identity| identity.abandoned.clone()))
     .chain(cure(state, policy))
     .chain(awaited(state))
     .filter(|other| other.code != verdict.code)

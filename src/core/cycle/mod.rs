@@ -1,5 +1,6 @@
 //! One update of one machine: its state, the events that change it, and the effects that follow.
 
+pub mod adopt;
 pub mod blocker;
 pub mod command;
 pub mod effect;
@@ -7,6 +8,7 @@ pub mod event;
 pub mod explain;
 pub mod gate;
 pub mod hook;
+pub mod identity;
 pub mod invariants;
 pub mod job;
 pub mod patience;

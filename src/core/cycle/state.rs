@@ -10,6 +10,7 @@ use super::{
     command::{Caller, Command, Turn},
     effect::EffectId,
     event::Again,
+    identity::Identity,
     job::is_false,
     patience::Patience,
     verdict::Verdict,
@@ -42,8 +43,11 @@ pub const DOWN: &str = "down";
 pub struct State {
     /// [`SCHEMA`].
     pub schema: u32,
-    /// Tells this installation apart from another with the same node id.
+    /// Tells the latest request for a slot from those of other machines with the same node id.
     pub nonce: String,
+    /// The machine that this state belongs to. Version 0.1 stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
     /// The boot this state was last written in.
     pub boot_id: BootId,
     /// Number of the next effect.
@@ -397,6 +401,7 @@ impl State {
         Self {
             schema: SCHEMA,
             nonce,
+            identity: None,
             boot_id,
             next_effect: 1,
             phase: Phase::Steady,

@@ -83,6 +83,8 @@ words! {
     CureStaged = "cure-staged", None;
     Accepted = "accepted", None;
     DownWithoutSlot = "down-without-slot", None;
+    CycleAbandoned = "cycle-abandoned", None;
+    DuplicateMachineId = "duplicate-machine-id", Now;
     Rehearsed = "rehearsed", None;
     Restarted = "restarted", None;
     ConfigurationPending = "configuration-pending", Now;

@@ -1,6 +1,7 @@
 //! What keeps updates away from this machine: what `explain` says of it, and what fixes that.
 
 use super::{
+    duplicates,
     facts::Waits,
     finding::{Finding, Severity},
     lock,
@@ -61,6 +62,7 @@ fn fixes(word: Word) -> Vec<String> {
             "journalctl -u lockkeeper-executor -n 50",
         ],
         Word::CanarySilent => &["rebootctl nodes  # which machines are heard"],
+        Word::DuplicateMachineId => return duplicates::fixes(),
         Word::DiskFull => &["df -h"],
         Word::SourceSilent => &["apt-get update  # shows what is wrong with it"],
         Word::RebootLimit => &["rebootctl reboot  # once it is known what asks for it"],

@@ -9,6 +9,7 @@ pub use self::{
     updaters::{CronApt, Neighbours, PackageKit, Unattended},
 };
 
+pub mod duplicates;
 mod etcd;
 mod facts;
 mod finding;

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::{
-    record::{ALWAYS, Count, NodeRecord, Pace, Report, Versions, Wanted},
+    record::{ALWAYS, Count, NodeRecord, Pace, Report, Versions, Wanted, Writer},
     text,
     timeline::{Timeline, subject},
 };
@@ -99,6 +99,11 @@ pub fn describe(source: &Source<'_>, now: Now) -> NodeRecord {
         },
         wanted: job.map(wanted),
         pace: Pace { took: timeline.took(), ..source.pace },
+        writer: state.identity.as_ref().map(|identity| Writer {
+            installation: identity.installation.clone(),
+            boot: state.boot_id.0.clone(),
+        }),
+        earlier_writers: Vec::new(),
     };
     NodeRecord {
         name: policy.name.clone(),

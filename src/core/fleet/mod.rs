@@ -2,6 +2,7 @@
 
 pub mod attention;
 pub mod describe;
+pub mod duplicates;
 pub mod forecast;
 pub mod listed;
 pub mod messages;

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    duplicates,
     record::{NodeRecord, Relayed, Report, shared},
     text,
 };
@@ -122,7 +123,10 @@ impl Machine {
     /// Its one sentence.
     #[must_use]
     pub fn sentence(&self) -> String {
-        let said = text::line(&self.record.text, usize::MAX);
+        let mut said = text::line(&self.record.text, usize::MAX);
+        if let Some(duplicate) = duplicates::sentence(&duplicates::names(&self.record)) {
+            said = format!("{said}; {duplicate}");
+        }
         match self.silent_secs {
             Some(secs) => format!("not heard for {} min; before: {said}", secs / 60),
             None => said,

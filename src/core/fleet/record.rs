@@ -62,6 +62,38 @@ pub struct Report {
     pub wanted: Option<Wanted>,
     /// How long things take there.
     pub pace: Pace,
+    /// The agent that wrote this record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Writer>,
+    /// The agents that wrote it lately in other boots; filled in when it is stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_writers: Vec<EarlierWriter>,
+}
+
+/// The agent that wrote a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Writer {
+    /// The random id of its installation.
+    pub installation: String,
+    /// Its boot id.
+    pub boot: String,
+}
+
+/// An agent that wrote the record before, in another boot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EarlierWriter {
+    /// Its host name.
+    pub name: String,
+    /// The random id of its installation.
+    pub installation: String,
+    /// Its boot id.
+    pub boot: String,
+    /// It ran on another machine.
+    pub duplicate: bool,
+    /// Checks for updates that later writers have reported since.
+    pub checks: u8,
 }
 
 /// What a machine runs.

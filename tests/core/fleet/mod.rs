@@ -1,5 +1,6 @@
 //! Records, forecasts and messages.
 
+mod duplicates;
 mod forecast;
 mod made;
 mod messages;

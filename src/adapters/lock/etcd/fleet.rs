@@ -12,7 +12,11 @@ use super::{
 };
 use crate::{
     adapters::lock::{error::StoreError, stored::parse},
-    core::{cycle::state::IN_SERVICE, fleet::record::NodeRecord, packages::canary::Verified},
+    core::{
+        cycle::state::IN_SERVICE,
+        fleet::{duplicates, record::NodeRecord},
+        packages::canary::Verified,
+    },
 };
 
 /// What canaries have verified is read so many at once: each is a list of all that is installed.
@@ -24,10 +28,9 @@ impl EtcdStore {
         &self,
         node: &str,
         record: &NodeRecord,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<String>, StoreError> {
         let key = self.keys.node(node);
         let mut puts = vec![
-            TxnOp::put(key.as_str(), encode(record)?, None),
             TxnOp::put(self.keys.service(node), record.service.as_str(), None),
             TxnOp::put(self.keys.name(node), record.name.as_str(), None),
         ];
@@ -38,7 +41,15 @@ impl EtcdStore {
         let address = own.as_deref().map(route::in_url);
         let at = address.clone().map(|at| TxnOp::put(self.keys.address(node), at, None));
         puts.extend(at);
-        self.put_newest(&key, &puts).await?;
+        let mut names = Vec::new();
+        let all_puts = |previous: &[u8]| {
+            let previous = serde_json::from_slice(previous).ok();
+            let stored = duplicates::with_earlier_writers(record, previous.as_ref());
+            names = duplicates::names(&stored);
+            let put = TxnOp::put(key.as_str(), encode(&stored)?, None);
+            Ok([put].into_iter().chain(puts.iter().cloned()).collect())
+        };
+        self.put_newest(&key, GetOptions::new(), all_puts).await?;
         *self.alive.address.lock().unwrap_or_else(PoisonError::into_inner) =
             own.filter(|_| record.address.is_none()).and_then(|own| own.parse().ok());
         if let Some(address) = address.filter(|_| record.service != IN_SERVICE) {
@@ -55,7 +66,7 @@ impl EtcdStore {
             };
             tokio::spawn(async move { life.go_on().await })
         });
-        Ok(())
+        Ok(names)
     }
 
     /// See [`crate::adapters::lock::SlotStore::forgotten`].
@@ -72,17 +83,23 @@ impl EtcdStore {
     ) -> Result<(), StoreError> {
         let key = self.keys.verified(group, node);
         let put = TxnOp::put(key.as_str(), encode(verified)?, None);
-        self.put_newest(&key, &[put]).await
+        self.put_newest(&key, GetOptions::new().with_keys_only(), |_| Ok(vec![put.clone()])).await
     }
 
     /// Makes `puts`, of which `key` is one. One made earlier, which is still on its way, does not land
-    /// on them.
-    async fn put_newest(&self, key: &str, puts: &[TxnOp]) -> Result<(), StoreError> {
+    /// on them. `puts` gets the previous value of `key`, as read with `options`.
+    async fn put_newest(
+        &self,
+        key: &str,
+        options: GetOptions,
+        mut puts: impl FnMut(&[u8]) -> Result<Vec<TxnOp>, StoreError>,
+    ) -> Result<(), StoreError> {
         for _ in 0..ROUNDS {
-            let found = self.pool.get(key, GetOptions::new().with_keys_only()).await?;
+            let found = self.pool.get(key, options.clone()).await?;
             let newest = found.kvs().first().map_or(0, KeyValue::mod_revision);
             let unchanged = Compare::mod_revision(key, CompareOp::Equal, newest);
-            let txn = Txn::new().when([unchanged]).and_then(puts);
+            let previous = found.kvs().first().map(KeyValue::value).unwrap_or_default();
+            let txn = Txn::new().when([unchanged]).and_then(puts(previous)?);
             if self.pool.txn(Call::Write, txn).await?.succeeded() {
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The name of the note in the state directory.
-const FILE: &str = "fleet-lock-kept.json";
+pub const FILE: &str = "fleet-lock-kept.json";
 const SCHEMA: u32 = 1;
 
 /// Where it is noted, over restarts and reboots, that a slot is kept.

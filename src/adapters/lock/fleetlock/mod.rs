@@ -14,7 +14,7 @@ use std::{
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-pub use self::http::Server;
+pub use self::{http::Server, kept::FILE as KEPT_FILE};
 use self::{
     http::{Caller, Http, Refused, Verb},
     kept::{Kept, Note},
@@ -118,6 +118,10 @@ impl FleetLockStore {
                     let (node, view) = (claim.node.clone(), problem.view.as_ref());
                     let other = view.and_then(|view| view.slots.holder(&node));
                     let name = other.map_or(problem.value.clone(), |other| other.name.clone());
+                    // The slot may be left over from an earlier request of this machine, which then releases it.
+                    if let Some(view) = view {
+                        seen(Ok(Views::from([(group.to_owned(), view.clone())])));
+                    }
                     return Err(Refusal::DuplicateNode { node, name }.into());
                 }
                 Err(Refused::Failed(error @ StoreError::Unreachable { .. })) => {

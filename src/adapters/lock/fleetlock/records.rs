@@ -17,21 +17,21 @@ use crate::{
 const OFFER_AGAIN: Duration = Duration::from_secs(3600);
 
 impl FleetLockStore {
-    /// Publishes a record; `None` withdraws it.
+    /// Publishes a record; `None` withdraws it. Returns [`NodeAnswer::duplicates`].
     pub(in crate::adapters::lock) async fn publish(
         &self,
         node: &str,
         record: Option<&NodeRecord>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<String>, StoreError> {
         if self.known().deaf.is_some_and(|since| since.elapsed() < OFFER_AGAIN) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let request = NodeRequest { id: node.to_owned(), record: record.cloned() };
         let answer: Option<NodeAnswer> = self.http.ask_hub(NODE, &request).await?;
         let mut known = self.known();
         known.deaf = answer.is_none().then(Instant::now);
-        known.hub_sends = answer.is_some_and(|answer| answer.sends_messages);
-        Ok(())
+        known.hub_sends = answer.as_ref().is_some_and(|answer| answer.sends_messages);
+        Ok(answer.map(|answer| answer.duplicates).unwrap_or_default())
     }
 
     pub(in crate::adapters::lock) async fn fleet(&self) -> Result<Fleet, StoreError> {

@@ -101,10 +101,13 @@ pub struct NodeRequest {
 }
 
 /// What [`NODE`] answers.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeAnswer {
     /// The hub sends the fleet's messages, so the machine sends none.
     pub sends_messages: bool,
+    /// The host names of the machines that use this id, if there are several machines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub duplicates: Vec<String>,
 }
 
 /// See [`Request`].

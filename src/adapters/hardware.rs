@@ -1,0 +1,44 @@
+//! Reads the MAC addresses that a copy of the disk does not carry to another machine.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+/// Values of `addr_assign_type`.
+const PERMANENT: &str = "0";
+const SET_BY_USERSPACE: &str = "3";
+
+/// The lasting MAC addresses of the interfaces in `interfaces` (`/sys/class/net`). `container` is the kind of
+/// container that this system runs in. An address that may change with a boot is left out, or else the machine
+/// would take itself for a clone after its update.
+#[must_use]
+pub fn mac_addresses(interfaces: &Path, container: Option<&str>) -> BTreeSet<String> {
+    // These managers keep a container's address; Docker and Podman choose a new one at each start.
+    let managed = matches!(container, Some("systemd-nspawn" | "lxc" | "lxc-libvirt"));
+    let entries = fs::read_dir(interfaces).into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| mac_address(&entry.path(), managed))
+        .filter(|address| address.bytes().any(|digit| !b"0:".contains(&digit)))
+        .collect()
+}
+
+fn mac_address(interface: &Path, in_managed_container: bool) -> Option<String> {
+    let has = |name: &str| interface.join(name).exists();
+    let read = |name: &str| Some(fs::read_to_string(interface.join(name)).ok()?.trim().to_owned());
+    let assigned = read("addr_assign_type")?;
+    if !has("device") {
+        // The container's end of a veth pair. Those of nested containers belong to a bridge.
+        let is_uplink = read("iflink")? != read("ifindex")? && !has("master");
+        let lasts = in_managed_container && is_uplink && assigned == SET_BY_USERSPACE;
+        return read("address").filter(|_| lasts);
+    }
+    // A bond overwrites the addresses of its members.
+    let address = read("bonding_slave/perm_hwaddr")
+        .or_else(|| read("address").filter(|_| assigned == PERMANENT))?;
+    // Boot loaders of boards, and drivers of SR-IOV functions, pass random addresses off as permanent.
+    let may_be_random = has("device/of_node") || has("device/physfn");
+    (!(may_be_random && is_locally_administered(&address))).then_some(address)
+}
+
+fn is_locally_administered(address: &str) -> bool {
+    let first = address.get(..2).and_then(|octet| u8::from_str_radix(octet, 16).ok());
+    first.is_some_and(|octet| octet & 0b10 != 0)
+}

@@ -1,0 +1,91 @@
+//! Finds machines that share a machine id: they overwrite each other's record.
+
+use std::collections::BTreeSet;
+
+use super::{
+    record::{EarlierWriter, NodeRecord, Report},
+    text,
+};
+
+/// An earlier writer is forgotten when the current one has checked for updates so often without being overwritten.
+const CHECKS: u8 = 3;
+/// How many earlier writers a record lists.
+const MOST_WRITERS: usize = 8;
+/// Bytes of a host name or an id.
+const LONGEST_NAME: usize = 64;
+
+/// `record` as it is stored in the place of `previous`: with the earlier writers.
+#[must_use]
+pub fn with_earlier_writers(record: &NodeRecord, previous: Option<&NodeRecord>) -> NodeRecord {
+    let earlier = previous.and_then(|previous| earlier_writers(record, previous));
+    let mut record = record.clone();
+    if let Some(report) = &mut record.report {
+        report.earlier_writers = earlier.unwrap_or_default();
+    }
+    record
+}
+
+fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<EarlierWriter>> {
+    let (new, old): (&Report, &Report) = (record.report.as_ref()?, previous.report.as_ref()?);
+    let (writer, last_writer) = (new.writer.as_ref()?, old.writer.as_ref()?);
+    let mut earlier = old.earlier_writers.clone();
+    if writer.boot == last_writer.boot {
+        let checked = u8::from(new.last_check != old.last_check);
+        for other in &mut earlier {
+            other.checks = other.checks.saturating_add(checked);
+        }
+        earlier.retain(|other| other.checks < CHECKS);
+        return Some(earlier);
+    }
+    // A machine never returns to an earlier boot, so the writer in between was another machine.
+    let returned = earlier.iter().any(|other| other.boot == writer.boot);
+    // A rename keeps the installation, and a reinstallation keeps the name.
+    let differs = writer.installation != last_writer.installation && record.name != previous.name;
+    earlier.retain(|other| other.boot != writer.boot);
+    // These may be the writer's own earlier boots, under a name that it no longer has.
+    for other in
+        earlier.iter_mut().filter(|other| !returned && other.installation == writer.installation)
+    {
+        other.duplicate = false;
+    }
+    earlier.push(EarlierWriter {
+        name: text::line(&previous.name, LONGEST_NAME),
+        installation: text::line(&last_writer.installation, LONGEST_NAME),
+        boot: text::line(&last_writer.boot, LONGEST_NAME),
+        duplicate: returned || differs,
+        checks: 0,
+    });
+    earlier.drain(..earlier.len().saturating_sub(MOST_WRITERS));
+    Some(earlier)
+}
+
+/// The host names of all machines that write this stored record; empty if there is only one machine.
+#[must_use]
+pub fn names(record: &NodeRecord) -> Vec<String> {
+    let earlier = record.report.iter().flat_map(|report| &report.earlier_writers);
+    let mut names: BTreeSet<&str> =
+        earlier.filter(|other| other.duplicate).map(|other| other.name.as_str()).collect();
+    if !names.is_empty() {
+        names.insert(&record.name);
+    }
+    names.into_iter().map(|name| text::line(name, LONGEST_NAME)).collect()
+}
+
+/// Reports that the machines with these [`names`] share a machine id; `None` if there are none.
+#[must_use]
+pub fn sentence(names: &[String]) -> Option<String> {
+    let machines = match names {
+        [] => return None,
+        [name] => format!("several machines named {name}"),
+        names => text::some(names.iter().map(String::as_str), MOST_WRITERS),
+    };
+    Some(format!(
+        "duplicate machine id: {machines} share it, so the fleet and its load balancers see only one of them; on \
+         each clone, run `{NEW_MACHINE_ID}` as root, and reboot"
+    ))
+}
+
+/// Gives a machine a new machine id. `systemd-machine-id-setup` may find the old one again, in D-Bus or in a
+/// container's environment. The agent is restarted, or else it would take its next slot under the old id.
+pub const NEW_MACHINE_ID: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
+                                  systemctl restart lockkeeperd";
