@@ -10,24 +10,35 @@ use std::{path::Path, time::Duration};
 
 use zbus::{fdo::DBusProxy, names::BusName};
 
+use super::reach::control_proxy;
 use crate::{
-    adapters::{lock::configured, node, state_file, systemd::Systemd},
+    adapters::{
+        foreground::Signals,
+        lock::configured,
+        node, state_file,
+        systemd::{Systemd, boot::boot_id, jobs::Started},
+    },
     cli::{error::CliError, output::print},
     config::{
         self,
-        settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Strategy},
+        settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings, Strategy},
     },
     core::{
-        cycle::state::{FILE, SCHEMA, State},
+        cycle::{
+            adopt::origin,
+            identity::Origin,
+            state::{FILE, SCHEMA, State},
+        },
         fleet::missed::may_leave,
+        time::BootId,
     },
     dbus::AGENT_NAME,
     observe::logging::chain,
 };
 
 const AGENT: &str = "lockkeeperd.service";
-/// The agent ends within this.
-const ENDS: Duration = Duration::from_secs(20);
+/// The agent ends, or starts, within this.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Leaves the lock that is configured below `root`.
 pub async fn leave(root: &Path) -> Result<u8, CliError> {
@@ -48,14 +59,52 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     let id = node::id().map_err(|error| failed(&error))?;
     // An agent that has something to finish goes on with it; the phase may change until it has ended.
     let state = state_to_leave_in(&dir, &id)?;
-    stop_agent().await?;
-    let Some(state) = state.and(state_to_leave_in(&dir, &id)?) else {
+    let bus = match zbus::Connection::system().await {
+        Ok(bus) if runs(&bus).await => bus,
+        Ok(_) | Err(_) => return leave_lock(&settings, &dir, &id).await,
+    };
+    let mut signals = Signals::catch().map_err(|error| failed(&error))?;
+    let stop_and_leave = Box::pin(async {
+        // An agent that is started again must not continue a cycle whose slot was released here.
+        if is_beginning_cycle(state) {
+            control_proxy().await?.cancel().await?;
+        }
+        stop_agent(&bus).await?;
+        if is_beginning_cycle(state_to_leave_in(&dir, &id)?) {
+            return Err(CliError::Failed("a cycle has just begun: leave again".to_owned()));
+        }
+        leave_lock(&settings, &dir, &id).await
+    });
+    let left = tokio::select! {
+        left = stop_and_leave => left,
+        _ = signals.received() => Err(CliError::Failed("interrupted".to_owned())),
+    };
+    // The machine is still in the fleet. Without its agent it would get no updates, and might keep a slot.
+    if left.is_err() {
+        match start_agent(&bus).await {
+            Ok(()) => eprintln!("rebootctl: this machine has not left; {AGENT} runs again"),
+            Err(why) => eprintln!(
+                "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT}`"
+            ),
+        }
+    }
+    left
+}
+
+/// Whether the machine holds a slot for a cycle that can still be cancelled.
+fn is_beginning_cycle(state: Option<State>) -> bool {
+    state.is_some_and(|state| state.phase.called_off().is_some())
+}
+
+/// Withdraws this machine's ticket, slot and record. The agent must not run.
+async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, CliError> {
+    let Some(state) = state_to_leave_in(dir, id)? else {
         return print("this machine has never had a part in the lock\n");
     };
-    let (store, groups) = (configured::store(&settings, &dir), settings.lock_groups());
-    store.leave(&groups, &id, &state.nonce).await?;
-    store.release(&groups, &id, &state.nonce, settings.lock.settle).await?;
-    store.say_goodbye(&id).await?;
+    let (store, groups) = (configured::store(settings, dir), settings.lock_groups());
+    store.leave(&groups, id, &state.nonce).await?;
+    store.release(&groups, id, &state.nonce, settings.lock.settle).await?;
+    store.say_goodbye(id).await?;
     Ok(0)
 }
 
@@ -63,6 +112,11 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
 fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
     let state = state_file::read::<State>(&dir.join(FILE), SCHEMA);
     let state = state.map_err(|error| failed(&error))?;
+    let fingerprint = node::fingerprint().map_err(|error| failed(&error))?;
+    let boot = BootId(boot_id().map_err(|error| failed(&error))?);
+    // On a clone whose agent has never started, the ticket and the slot in the state are the template's.
+    let state =
+        state.filter(|state| origin(state, &fingerprint, &boot) != Some(Origin::AnotherMachine));
     match &state {
         Some(State { phase, .. }) if !may_leave(phase) => Err(CliError::Failed(format!(
             "this machine keeps its slot: an update or a reboot is half done here ({}). If it is gone for \
@@ -77,20 +131,21 @@ fn failed(error: &(dyn std::error::Error + 'static)) -> CliError {
     CliError::Failed(chain(error))
 }
 
-async fn stop_agent() -> Result<(), CliError> {
-    let Ok(bus) = zbus::Connection::system().await else { return Ok(()) };
-    if !runs(&bus).await {
-        return Ok(());
-    }
-    let systemd = Systemd::new(bus.clone());
-    systemd.stop(AGENT).await.map_err(|error| failed(&error))?;
+async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
+    Systemd::new(bus.clone()).stop(AGENT).await.map_err(|error| failed(&error))?;
     let ended = async {
-        while runs(&bus).await {
+        while runs(bus).await {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
     let late = |_| CliError::Failed(format!("{AGENT} does not end: stop it, then leave again"));
-    tokio::time::timeout(ENDS, ended).await.map_err(late)
+    tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(late)
+}
+
+async fn start_agent(bus: &zbus::Connection) -> Result<(), String> {
+    let jobs = Systemd::new(bus.clone()).start(&[AGENT.to_owned()], AGENT_TIMEOUT).await;
+    let mut results = jobs.map_err(|error| chain(&error))?.into_values();
+    results.find(|result| *result != Started::Done).map_or(Ok(()), |result| Err(result.to_string()))
 }
 
 async fn runs(bus: &zbus::Connection) -> bool {
