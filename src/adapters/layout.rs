@@ -132,6 +132,12 @@ impl Layout {
         self.state.join("pkgcache.bin")
     }
 
+    /// The packages that a follower has saved while they soak.
+    #[must_use]
+    pub fn soaking(&self) -> PathBuf {
+        self.state.join("soaking")
+    }
+
     /// What dnf has read of the repositories, and its log.
     #[must_use]
     pub fn metadata(&self) -> PathBuf {

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 
 use super::{
-    AptError, apt_get, broken, changelog, flag, installed, old_kernels, overrides, owners,
+    AptError, apt_get, broken, changelog, durable, flag, installed, old_kernels, overrides, owners,
     plans::{Outcome, Way},
-    refresh, repair, repository, resolve, sources, space, stage, stale, transaction, uncommitted,
-    undo, upgrade, variants,
+    refresh, repair, repository, resolve, soaking, sources, space, stage, stale, transaction,
+    uncommitted, undo, upgrade, variants,
 };
 use crate::{
     adapters::{
@@ -51,19 +51,7 @@ impl<'l> Apt<'l> {
 
 impl PackageManager for Apt<'_> {
     fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
-        let check = async move {
-            let mut rules = wish.rules(self.layout)?;
-            let archives = wish.release.as_ref().map_or(&[][..], |release| &release.archives);
-            sources::bring(self.layout, archives).await?;
-            let stale = refresh::refresh(self.layout).await?;
-            if let Some(upgrade) = upgrade::look(self.layout).await? {
-                rules = rules.during(upgrade);
-            }
-            let with_stale = stale::hide(self.layout, &stale).await?;
-            let secured = wish.packages.way_back() == WithoutWayBack::Refuse;
-            resolve::resolve(self.layout, &rules, wish.packages.phased, secured, with_stale).await
-        };
-        self.forgetting(check).boxed()
+        self.forgetting(check(self.layout, wish)).boxed()
     }
 
     fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
@@ -163,6 +151,40 @@ impl PackageManager for Apt<'_> {
         }
         .boxed()
     }
+}
+
+async fn check(layout: &Layout, wish: &Wanted) -> Result<Resolved, AptError> {
+    let mut rules = wish.rules(layout)?;
+    // With a channel, the release alone decides which versions are on offer.
+    let store = if let (Some((_, ripe)), None) = (&wish.canary, &wish.release) {
+        rules.saved_below = Some(format!("file:{}/", layout.soaking().display()));
+        Some(soaking::Store::open(layout, ripe, &wish.packages.origins).await?)
+    } else {
+        durable::remove(&layout.soaking())?;
+        None
+    };
+    let of_release = wish.release.iter().flat_map(|release| &release.archives);
+    let saved = store.iter().flat_map(soaking::Store::sources);
+    let archives: Vec<String> = of_release.map(ToString::to_string).chain(saved).collect();
+    sources::bring(layout, &archives).await?;
+    let stale = refresh::refresh(layout).await?;
+    if let Some(upgrade) = upgrade::look(layout).await? {
+        rules = rules.during(upgrade);
+    }
+    let with_stale = stale::hide(layout, &stale).await?;
+    let (phased, secured) =
+        (wish.packages.phased, wish.packages.way_back() == WithoutWayBack::Refuse);
+    let mut found = resolve::resolve(layout, &rules, phased, secured, with_stale.clone()).await?;
+    let Some(store) = store else { return Ok(found) };
+    if let Some(plan) = &mut found.plan {
+        store.restore_origins(plan);
+    }
+    if store.lacks_any(&found.kept_back) {
+        rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.after_soak()));
+        let future = resolve::resolve(layout, &rules, phased, secured, with_stale).await;
+        store.save(future.map(|future| future.plan)).await;
+    }
+    Ok(found)
 }
 
 async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -> Outcome {

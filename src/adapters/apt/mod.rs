@@ -44,6 +44,7 @@ pub mod scripts;
 mod search;
 pub mod set;
 pub mod simulation;
+mod soaking;
 pub mod sources;
 pub mod space;
 pub mod stage;

@@ -52,6 +52,12 @@ impl Repository {
         Self { id: id.clone(), dir: layout.back(id), packages, removes: Vec::new() }
     }
 
+    /// A batch of packages that a follower saves while they soak.
+    #[must_use]
+    pub fn soaking(layout: &Layout, batch: &Plan) -> Self {
+        Self { dir: layout.soaking().join(batch.id.as_str()), ..Self::stage(layout, batch) }
+    }
+
     /// The plan it is of.
     #[must_use]
     pub fn id(&self) -> &PlanId {
@@ -272,7 +278,7 @@ fn preferences(packages: &[PackageChange]) -> String {
 }
 
 /// Trusted: what it may hold is decided by the digests in its index, which we write.
-fn source(dir: &Path) -> String {
+pub(super) fn source(dir: &Path) -> String {
     format!("deb [trusted=yes] file:{}/ ./\n", dir.display())
 }
 

@@ -3,16 +3,13 @@
 use std::{fs, io};
 
 use super::{AptError, durable, program};
-use crate::{
-    adapters::{command::Finished, layout::Layout},
-    core::channel::archive::Archive,
-};
+use crate::adapters::{command::Finished, layout::Layout};
 
 /// At most this many sources are named in an error; the rest are counted.
 const NAMED: usize = 3;
 
-/// Has these archives count beside the system's own, from now on.
-pub async fn bring(layout: &Layout, archives: &[Archive]) -> Result<(), AptError> {
+/// Adds these lines of a sources.list to the system's own sources, until the next call.
+pub async fn bring(layout: &Layout, archives: &[String]) -> Result<(), AptError> {
     let ours = layout.sources();
     durable::remove(&ours)?;
     if archives.is_empty() {
@@ -25,7 +22,7 @@ pub async fn bring(layout: &Layout, archives: &[Archive]) -> Result<(), AptError
     };
     for archive in archives {
         text.push('\n');
-        text.push_str(&archive.to_string());
+        text.push_str(archive);
     }
     text.push('\n');
     durable::folder(layout.state())?;

@@ -167,6 +167,15 @@ impl Ripe {
         Self { halted: Some(why), ..Self::default() }
     }
 
+    /// What will be allowed when every soaking version is ripe.
+    #[must_use]
+    pub fn after_soak(mut self) -> Self {
+        for (package, versions) in std::mem::take(&mut self.later) {
+            self.allowed.entry(package).or_default().extend(versions.into_keys());
+        }
+        self
+    }
+
     /// Why `version` of `package` (`name:arch`) may not be installed; `None` when it may.
     #[must_use]
     pub fn objection(&self, group: &str, package: &str, version: &str) -> Option<String> {

@@ -41,6 +41,8 @@ pub struct Rules {
     pub canary: Option<(String, Ripe)>,
     /// What the release channel allows, where one is followed.
     pub release: Option<Allowed>,
+    /// The address below which a follower has saved packages. `packages.origins` allowed them when they were saved.
+    pub saved_below: Option<String>,
     /// What could not be installed on this machine.
     pub faulty: faulty::Memory,
 }
@@ -86,6 +88,7 @@ impl Rules {
             removals: false,
             canary: None,
             release: None,
+            saved_below: None,
             faulty: faulty::Memory::default(),
         })
     }
@@ -158,6 +161,9 @@ impl Rules {
     pub fn wants(&self, release: &Release) -> bool {
         if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.brings(release)) {
             return false;
+        }
+        if self.saved_below.as_ref().is_some_and(|below| release.base.starts_with(below)) {
+            return true;
         }
         let meant = |pattern: &Pattern| pattern.matches(release, &self.distribution);
         self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(meant))
