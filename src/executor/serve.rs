@@ -13,8 +13,9 @@ use super::{
     reboot::kexec,
 };
 use crate::{
-    adapters::{node, state_file},
+    adapters::{node, packages::plans, state_file},
     dbus::{EXECUTOR_NAME, EXECUTOR_PATH},
+    observe::logging::chain,
 };
 
 /// The service goes away after this long without a call.
@@ -44,6 +45,9 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) -> Result<(), ServiceError> {
     kexec::forget(&context).await;
+    if let Err(error) = plans::protect_saved_packages(&context.layout) {
+        warn!("other users may be able to read saved packages: {}", chain(&error));
+    }
     if let Some(folder) = context.record.parent() {
         state_file::reserve(folder);
     }

@@ -133,8 +133,15 @@ async fn a_new_package_that_will_not_go_is_made_to() {
         let report = apply(&system, &plan.id).await;
         assert_eq!(report == ApplyReport::Applied, script != "postinst", "{report:?}");
         assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone, "{script}");
+        assert!(!system.root().join("usr/share/fresh").exists(), "{script}");
+        // It is removed and not purged.
+        assert_eq!(
+            [system.version("fresh"), system.read("etc/fresh")],
+            ["rc 1.1", "x"],
+            "{script}"
+        );
+        run(system.dpkg().args(["--purge", "fresh"]));
         assert_eq!(known(&system), before, "{script}");
-        assert!(!system.root().join("etc/fresh").exists(), "{script}");
     }
 }
 

@@ -1,6 +1,10 @@
 //! The rollback: from every state a plan can leave behind to exactly what was there before.
 
-use std::fs;
+use std::{
+    fs,
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    process::Command,
+};
 
 use lockkeeper::{
     adapters::{apt::plans, layout::Layout, packages::way_back::How},
@@ -22,8 +26,7 @@ use crate::{
 fn ways(layout: &Layout, id: &PlanId) -> Vec<String> {
     let back = plans::way_back(layout, id).unwrap().unwrap();
     let word = |how: &How| match how {
-        How::Remove { purge: true } => "remove",
-        How::Remove { purge: false } => "remove, files stay",
+        How::Remove { .. } => "remove",
         How::Archive { .. } => "archive",
         How::Repacked { .. } => "repacked",
         How::Missing { .. } => "missing",
@@ -253,4 +256,48 @@ async fn a_newer_stage_does_not_take_the_way_back_of_what_is_not_confirmed() {
     lockkeeper::executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
     staged(&system).await;
     assert!(!system.layout.plan(&plan.id).exists());
+}
+
+#[tokio::test]
+async fn only_root_can_read_saved_packages_also_those_of_an_earlier_version() {
+    let archive = Archive::with(&[Package::new("alpha", "1.0").conffile("etc/alpha", "shipped")]);
+    let system = System::with(&archive, &["alpha"]);
+    system.write("etc/alpha", "secret");
+    archive.withdraw("alpha");
+    archive.publish(&[Package::new("alpha", "1.1")]);
+    let plan = staged(&system).await;
+    let saved = system.layout.back(&plan.id);
+    let user_can_read = || {
+        let deb = saved.join("debs/alpha_all.deb");
+        Command::new("cat").arg(deb).uid(65534).gid(65534).output().unwrap().status.success()
+    };
+    assert!(!user_can_read());
+
+    // As version 0.1 left it.
+    fs::set_permissions(&saved, fs::Permissions::from_mode(0o755)).unwrap();
+    assert!(user_can_read());
+    plans::protect_saved_packages(&system.layout).unwrap();
+    assert!(!user_can_read());
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+}
+
+#[tokio::test]
+async fn a_rollback_runs_no_purge_script_whatever_apt_or_an_earlier_version_asks_for() {
+    let archive = Archive::with(&[Package::new("alpha", "1.0")]);
+    let system = System::with(&archive, &["alpha"]);
+    system.write("database", "older than the update");
+    system.write("etc/apt/apt.conf.d/50purge", "APT::Get::Purge \"true\";\n");
+    let tools = Package::new("tools", "1.0").script("postrm", "[ $1 != purge ] || : > /database");
+    archive.publish(&[Package::new("alpha", "1.1").field("Depends", "tools"), tools]);
+    let plan = staged(&system).await;
+    // As version 0.1 staged it.
+    let mut saved = plans::way_back(&system.layout, &plan.id).unwrap().unwrap();
+    saved.packages[1].how = How::Remove { purge: true };
+    plans::set_way_back(&system.layout, &plan.id, &saved).unwrap();
+
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!(system.read("database"), "older than the update");
+    assert_eq!([system.version("alpha"), system.version("tools")], ["ii 1.0", "rc 1.0"]);
 }

@@ -80,6 +80,8 @@ pub fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Command {
             ("APT::Default-Release", String::new()),
             // The rollback removes what the update has brought, and the update what its plan says.
             ("APT::Get::Remove", "true".to_owned()),
+            // A purge script may delete data that is older than its package.
+            ("APT::Get::Purge", "false".to_owned()),
             ("APT::Solver::RemoveManual", "true".to_owned()),
             ("APT::Get::Show-User-Simulation-Note", "false".to_owned()),
             ("APT::Get::AutomaticRemove", "false".to_owned()),

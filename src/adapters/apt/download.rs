@@ -26,7 +26,7 @@ pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), A
     if into.packages().is_empty() {
         return Ok(());
     }
-    let incoming = dir.join("download");
+    let incoming = into.incoming();
     durable::fresh_folder(&incoming)?;
     give_to_sandbox(&incoming)?;
     let exact = into.packages().iter().map(installed::exact_name);
@@ -45,11 +45,9 @@ pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), A
         take(file, &repository::deb_path(dir, package))
     };
     let taken: Vec<_> = into.packages().iter().map(take).collect();
-    if !done.status.success() {
-        return Err(failed(&incoming, done.said()));
-    }
-    taken.into_iter().collect::<Result<(), _>>()?;
-    durable::remove(&incoming)
+    let failure = (!done.status.success()).then(|| failed(&incoming, done.said()));
+    durable::remove(&incoming)?;
+    failure.map_or_else(|| taken.into_iter().collect(), Err)
 }
 
 fn failed(incoming: &Path, stderr: &str) -> AptError {

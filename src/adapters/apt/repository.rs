@@ -30,6 +30,8 @@ pub struct Repository {
     /// The plan it is of.
     id: PlanId,
     dir: PathBuf,
+    /// Where apt downloads to, as the user `_apt`.
+    incoming: PathBuf,
     packages: Vec<PackageChange>,
     removes: Vec<Removal>,
 }
@@ -41,6 +43,7 @@ impl Repository {
         Self {
             id: plan.id.clone(),
             dir: layout.plan(&plan.id),
+            incoming: layout.plan(&plan.id).join("download"),
             packages: plan.packages.clone(),
             removes: plan.removes.clone(),
         }
@@ -49,13 +52,16 @@ impl Repository {
     /// What leads back from a plan: these packages, in their earlier versions.
     #[must_use]
     pub fn back(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
-        Self { id: id.clone(), dir: layout.back(id), packages, removes: Vec::new() }
+        // `_apt` may not enter the rollback's directory.
+        let incoming = layout.plan(id).join("download");
+        Self { id: id.clone(), dir: layout.back(id), incoming, packages, removes: Vec::new() }
     }
 
     /// A batch of packages that a follower saves while they soak.
     #[must_use]
     pub fn soaking(layout: &Layout, batch: &Plan) -> Self {
-        Self { dir: layout.soaking().join(batch.id.as_str()), ..Self::stage(layout, batch) }
+        let dir = layout.soaking().join(batch.id.as_str());
+        Self { incoming: dir.join("download"), dir, ..Self::stage(layout, batch) }
     }
 
     /// The plan it is of.
@@ -68,6 +74,11 @@ impl Repository {
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The temporary directory for its downloads.
+    pub(super) fn incoming(&self) -> PathBuf {
+        self.incoming.clone()
     }
 
     /// What it holds.

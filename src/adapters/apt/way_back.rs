@@ -2,7 +2,8 @@
 //!
 //! An archive keeps only its newest version of most packages, so the earlier one must be had while
 //! the plan is staged: from the archive if it still has it, else put together again from what is
-//! installed (dpkg-repack(1)).
+//! installed (dpkg-repack(1)). Such a package contains the current configuration files with their
+//! secrets, so only root may enter the directory.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +78,8 @@ pub async fn survey(layout: &Layout, plan: &Plan) -> Result<Survey, AptError> {
 /// The same, with all that can be linked from the system's cache in its place already.
 pub async fn begin(layout: &Layout, plan: &Plan) -> Result<Survey, AptError> {
     let survey = survey(layout, plan).await?;
-    durable::fresh_folder(&layout.back(&plan.id).join("debs"))?;
+    durable::fresh_private_directory(&layout.back(&plan.id))?;
+    durable::folder(&layout.back(&plan.id).join("debs"))?;
     let linked = cached::link(layout, &layout.back(&plan.id), &survey.archived).await?;
     Ok(Survey { linked, ..survey })
 }
@@ -89,7 +91,7 @@ pub async fn leave_out(
     survey: Survey,
     why: &str,
 ) -> Result<(), AptError> {
-    durable::remove(&layout.back(&plan.id))?;
+    durable::fresh_private_directory(&layout.back(&plan.id))?;
     durable::folder(&layout.back(&plan.id).join("debs"))?;
     write(layout, plan, &survey.have, Err(why)).await
 }
@@ -111,7 +113,7 @@ async fn write(
     let mut packages = Vec::new();
     for package in &plan.packages {
         let how = match earlier(package, have) {
-            None => How::Remove { purge: installed::find(have, package).is_none() },
+            None => How::Remove { purge: false },
             Some(wanted) => had(layout, &plan.id, wanted, archived, have).await?,
         };
         packages.push(Earlier { name: package.name.clone(), how });

@@ -61,7 +61,7 @@ pub async fn secure(
         goes: Vec::new(),
     };
     let offered = course(offered);
-    durable::fresh_folder(&offered.dir)?;
+    durable::fresh_private_directory(&offered.dir)?;
     let lost = download::download(layout, &offered).await?;
     let mut packages = Vec::new();
     for package in &plan.packages {

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
@@ -42,6 +42,12 @@ pub fn folder(path: &Path) -> Result<(), PackageError> {
     fs::create_dir_all(path)
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
         .map_err(PackageError::io("create", path))
+}
+
+/// Replaces `path` with an empty directory that only root may enter.
+pub fn fresh_private_directory(path: &Path) -> Result<(), PackageError> {
+    remove(path)?;
+    fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
 }
 
 /// An empty folder in place of whatever was there.

@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -279,6 +280,15 @@ pub fn is_gone_back_from(layout: &Layout, id: &PlanId) -> Result<bool, PackageEr
 /// Writes down what leads back from a plan.
 pub fn set_way_back(layout: &Layout, id: &PlanId, back: &WayBack) -> Result<(), PackageError> {
     write(&file(layout, id, "back.json"), back)
+}
+
+/// Makes the saved packages of all plans readable by root only. Version 0.1 let every user read them.
+pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
+    for directory in all(layout)?.iter().map(|id| layout.back(id)).filter(|path| path.is_dir()) {
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o700))
+            .map_err(PackageError::io("protect", &directory))?;
+    }
+    Ok(())
 }
 
 /// What leads back from a plan, if it was staged.

@@ -40,7 +40,7 @@ pub struct Earlier {
 pub enum How {
     /// There was nothing: the new package is removed.
     Remove {
-        /// With its configuration files: the package manager had known nothing of it.
+        /// Ignored, and written as false. Version 0.1 needs the field, and purges the package if it is true.
         purge: bool,
     },
     /// By the archive's own package.

@@ -33,8 +33,6 @@ pub struct Ready {
 pub(super) struct Going<'a> {
     pub(super) package: &'a PackageChange,
     pub(super) have: &'a Installed,
-    /// With its configuration files.
-    pub(super) purge: bool,
 }
 
 impl Ready {
@@ -53,14 +51,10 @@ impl Ready {
     pub(super) fn going<'a>(&'a self, have: &'a [Installed]) -> Vec<Going<'a>> {
         let pairs = self.plan.packages.iter().zip(&self.back.packages);
         let going = pairs.filter_map(|(package, earlier)| {
-            let How::Remove { purge } = earlier.how else { return None };
+            let How::Remove { .. } = earlier.how else { return None };
             let have = installed::find(have, package)?;
-            let gone = match have.status.as_str() {
-                "not-installed" => true,
-                "config-files" => !purge,
-                _ => false,
-            };
-            (!gone && !self.stays.contains(&package.name)).then_some(Going { package, have, purge })
+            let gone = matches!(have.status.as_str(), "not-installed" | "config-files");
+            (!gone && !self.stays.contains(&package.name)).then_some(Going { package, have })
         });
         going.collect()
     }

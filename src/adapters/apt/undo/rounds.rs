@@ -173,7 +173,8 @@ fn paths(contents: &str) -> impl Iterator<Item = &str> {
 }
 
 /// What the plan has newly installed goes. A package that was cut off while it was unpacked is unpacked
-/// again first: only then does dpkg know its files.
+/// again first: only then does dpkg know its files. Nothing is purged: a purge script may delete data that
+/// was there before the update.
 async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let stage = Repository::stage(layout, &ready.plan);
     let have = installed::query(layout).await?;
@@ -184,18 +185,14 @@ async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
         let unpack = dpkg(layout).arg("--unpack").args(debs);
         hooks::around(layout, unpack, &ready.log.file).await?;
     }
-    for (purge, how) in [(true, "--purge"), (false, "--remove")] {
-        let names = going.iter().filter(|going| going.purge == purge);
-        let names: Vec<String> =
-            names.map(|going| format!("{}:{}", going.have.name, going.have.arch)).collect();
-        if names.is_empty() {
-            continue;
-        }
-        let remove = dpkg(layout).arg("--force-remove-reinstreq").arg(how).args(names);
-        let status = hooks::around(layout, remove, &ready.log.file).await?;
-        if !status.success() {
-            tracing::warn!(%status, "dpkg did not remove all that was new");
-        }
+    if going.is_empty() {
+        return Ok(());
+    }
+    let names = going.iter().map(|going| format!("{}:{}", going.have.name, going.have.arch));
+    let remove = dpkg(layout).args(["--force-remove-reinstreq", "--remove"]).args(names);
+    let status = hooks::around(layout, remove, &ready.log.file).await?;
+    if !status.success() {
+        tracing::warn!(%status, "dpkg did not remove all that was new");
     }
     Ok(())
 }
