@@ -336,7 +336,9 @@ fn the_hub_writes_where_its_configuration_says() {
     let built_in = hub::Hub::default().embedded_path;
     assert_eq!(built_in.parent(), Some(Path::new("/var/lib").join(state).as_path()));
     assert!(hub::FILE.ends_with("/lockkeeper-hub/hub.toml"));
-    assert!(installed("hub").join(hub::FILE.trim_start_matches('/')).exists());
+    let postinst = include_str!("../debian/lockkeeper-hub.postinst");
+    assert!(postinst.contains(&format!("config={}\n", hub::FILE)));
+    assert!(installed("hub/usr/share/lockkeeper-hub/hub.toml").exists());
 }
 
 #[test]
