@@ -122,6 +122,7 @@ cluster: deps $(DEB)
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper; not a part of `make test`
 soak: deps $(DEB)
 	scripts/released-package cf58113
+	scripts/released-package bd3603d
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## boot: an update is undone by a snapshot on a whole machine in QEMU; not a part of `make test`

@@ -14,8 +14,8 @@ from lab.wait import until
 BUILT = Path(__file__).resolve().parents[3] / "build" / "released"
 
 
-def scenario(lab: Lab) -> None:
-    [released] = BUILT.glob("cf58113/lockkeeper_*.deb")
+def scenario(lab: Lab, commit: str = "cf58113") -> None:
+    [released] = BUILT.glob(f"{commit}/lockkeeper_*.deb")
     lab.boot(["lock"], members=1, with_workloads=False, fresh=True)
     nodes = lab.boot(["old-1", "old-2", "new-1", "new-2"], members=0, with_workloads=False, fresh=True)
     old, new = nodes[:2], nodes[2:]
@@ -26,7 +26,7 @@ def scenario(lab: Lab) -> None:
     each(nodes, lab.configure)
 
     for version, halts, resumes, upgraded in (("2.0", new[0], old[0], []), ("3.0", old[0], new[0], old)):
-        assert [knows_accept(node) for node in nodes] == [False, False, True, True]
+        assert [is_new(node) for node in nodes] == [False, False, True, True]
         halts.rebootctl("halt", "--reason", "not yet")
         lab.offer(version, lab.SET)
         until("all wait for the halt", lambda: all(n.explain()["verdict"]["code"] == "halted" for n in nodes), 90)
@@ -39,7 +39,7 @@ def scenario(lab: Lab) -> None:
         observer.check()
         assert [observer.boots(node) for node in nodes] == [1] * len(nodes), observer.chart()
         lab.say(f"all run {version}\n{observer.chart()}")
-    assert all(knows_accept(node) for node in nodes)
+    assert all(is_new(node) for node in nodes)
 
 
 def install(node: Node, package: Path) -> None:
@@ -48,6 +48,6 @@ def install(node: Node, package: Path) -> None:
     node.script("dpkg -i /root/lockkeeper.deb; apt-mark hold lockkeeper")
 
 
-def knows_accept(node: Node) -> bool:
-    """Tells the two packages apart, which may have one version number."""
-    return node.rebootctl("accept", "--help", check=False).returncode == 0
+def is_new(node: Node) -> bool:
+    """Tells the two packages apart."""
+    return "0.1.0" not in node.rebootctl("--version").stdout
