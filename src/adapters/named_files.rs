@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use super::{accounts::Credentials, http, lock::etcd::Access, notify};
+use super::{accounts::Credentials, http, lock::etcd::Access, node, notify, readable};
 use crate::config::{
     Loaded,
     hub::{Hub, Store},
@@ -36,6 +36,9 @@ pub const HUB: Service =
 const PROBE: Service =
     Service { user: "lockkeeper", unit: "lockkeeper-ask-.service", hidden: &["/tmp", "/var/tmp"] };
 
+/// Stands in the place of a key for the configuration files themselves.
+const CONFIGURATION: &str = "configuration";
+
 /// Tests the content of a readable file.
 type Validate<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
 
@@ -50,7 +53,7 @@ pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<St
         // A drop-in that is masked by a link to /dev/null is not a regular file, and is fine.
         for file in &loaded.files {
             if file.canonicalize().ok().is_none_or(|target| target != Path::new("/dev/null")) {
-                report.file("configuration", Some(file), &|_| Ok(()));
+                report.file(CONFIGURATION, Some(file), &|_| Ok(()));
             }
         }
         match settings.strategy {
@@ -97,7 +100,7 @@ pub fn hub_problems(file: &Path, hub: &Hub, user: &Credentials) -> io::Result<Ve
         let mut report = Report::new(HUB);
         let tls = hub.tls.as_ref();
         for (key, path) in [
-            ("configuration", Some(file)),
+            (CONFIGURATION, Some(file)),
             ("auth.token_file", hub.token_file.as_deref()),
             ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
             ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
@@ -129,7 +132,7 @@ impl Report {
     /// Tests the file of `key`, if one is set. Returns whether it is usable.
     fn file(&mut self, key: &str, path: Option<&Path>, validate: Validate<'_>) -> bool {
         let Some(path) = path else { return true };
-        let result = self.service.can_read(path).and_then(|()| validate(path));
+        let result = self.service.can_read(key, path).and_then(|()| validate(path));
         result.map_err(|why| self.problems.push(format!("{key}: {why}"))).is_ok()
     }
 
@@ -160,7 +163,7 @@ impl Report {
 }
 
 impl Service {
-    fn can_read(self, path: &Path) -> Result<(), String> {
+    fn can_read(self, key: &str, path: &Path) -> Result<(), String> {
         let (Self { user, unit, .. }, shown) = (self, path.display());
         // Opening a FIFO would block.
         let opened = fs::metadata(path)
@@ -171,10 +174,14 @@ impl Service {
             )),
             (Ok(Some(_)), None) => Ok(()),
             (Ok(None), None) => Err(format!("{shown} is not a regular file")),
-            (Err(error), None) if error.kind() == ErrorKind::PermissionDenied => Err(format!(
-                "user {user} may not read {shown}; give the group {user} access to the file (chgrp, chmod \
-                 g+r) and to its directories"
-            )),
+            (Err(error), None) if error.kind() == ErrorKind::PermissionDenied => {
+                // The other files may hold secrets, and must not become readable by everybody.
+                let open_to_all = readable::cure(path, node::user_and_group(user));
+                let fix = open_to_all.filter(|_| key == CONFIGURATION).unwrap_or_else(|| {
+                    format!("chgrp {user} {shown}; chmod g+r {shown}; and let that group enter its directory")
+                });
+                Err(format!("user {user} may not read {shown}: {fix}"))
+            }
             (Err(error), None) => Err(format!("cannot read {shown}: {}", http::plain(&error))),
         }
     }
