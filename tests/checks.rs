@@ -17,7 +17,7 @@ use lockkeeper::{
         systemd::Systemd,
     },
     core::workloads::health::HealthReport,
-    dbus::{EXECUTOR_NAME, executor::ExecutorProxy},
+    dbus::{EXECUTOR_NAME, error::is_unknown_method, executor::ExecutorProxy},
     executor::{Context, serve},
 };
 use tempfile::TempDir;
@@ -264,4 +264,14 @@ async fn a_probe_whose_ca_file_has_no_certificate_cannot_be_made() {
         machine.failing().await,
         ["probe shop cannot be made: /etc/ca.pem has no certificate"]
     );
+}
+
+#[tokio::test]
+async fn a_method_that_an_older_program_lacks_is_recognized() {
+    let bus = Bus::start();
+    let client = bus.connect().await;
+    let (name, path) = (Some("org.freedesktop.DBus"), "/org/freedesktop/DBus");
+    let call = async |method| client.call_method(name, path, name, method, &()).await.unwrap_err();
+    assert!(is_unknown_method(&call("CancelDownloads").await));
+    assert!(!is_unknown_method(&call("GetNameOwner").await), "only its argument is missing");
 }

@@ -19,11 +19,6 @@ pub(super) async fn within<T>(
     }
 }
 
-/// The executor does not know what it was asked: it is one from before an upgrade, and still there.
-pub(super) fn is_unknown(error: &zbus::Error) -> bool {
-    matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownMethod"))
-}
-
 /// What an error reply says; its own text is enough.
 pub(super) fn said(error: &zbus::Error) -> String {
     reply(error).map_or_else(|| chain(error), |(_, text)| text)

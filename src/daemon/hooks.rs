@@ -5,10 +5,13 @@ use crate::{
         hook::Point,
         state::{Cause, Job, Phase, State},
     },
-    dbus::executor::{Cycle, ExecutorProxy, HooksReport},
+    dbus::{
+        error::is_unknown_method,
+        executor::{Cycle, ExecutorProxy, HooksReport},
+    },
 };
 
-use super::calls::{is_unknown, parse, said};
+use super::calls::{parse, said};
 
 /// The cycle, as hooks are told of it.
 pub(super) fn cycle(state: &State) -> Cycle {
@@ -35,7 +38,7 @@ pub(super) async fn run(
     let report = match executor.run_hooks(point.word(), &cycle).await {
         Ok(report) => parse(&report)?,
         // An executor from before an upgrade may not know how, and still be there: it owes none.
-        Err(error) if point == Point::PostBoot && is_unknown(&error) => HooksReport::Done,
+        Err(error) if point == Point::PostBoot && is_unknown_method(&error) => HooksReport::Done,
         Err(error) => return Err(said(&error)),
     };
     Ok(match report {

@@ -56,3 +56,9 @@ pub fn reply(error: &zbus::Error) -> Option<(String, String)> {
         _ => None,
     }
 }
+
+/// Whether the called program lacks the method: it has been running since before an upgrade.
+#[must_use]
+pub fn is_unknown_method(error: &zbus::Error) -> bool {
+    reply(error).is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")
+}

@@ -19,7 +19,10 @@ use crate::{
         fleet::overview::{Fleet, Machine},
         lock::{change::Change, history::Entry},
     },
-    dbus::agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
+    dbus::{
+        agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
+        error::is_unknown_method,
+    },
 };
 
 /// Deadline of one request to etcd.
@@ -117,7 +120,7 @@ impl Reach {
         }
         match status_proxy().await?.fleet().await {
             // The agent has not been restarted since an upgrade.
-            Err(zbus::Error::MethodError(name, ..)) if name.ends_with(".UnknownMethod") => {
+            Err(error) if is_unknown_method(&error) => {
                 let machines = self
                     .nodes()
                     .await?

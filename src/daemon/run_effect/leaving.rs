@@ -25,8 +25,11 @@ use crate::{
         packages::plan::PlanId,
         workloads::health::{Awaited, Evidence},
     },
-    daemon::calls::{QUICK, is_unknown, parse, said, within},
-    dbus::executor::{ExecutorProxy, RebootReport},
+    daemon::calls::{QUICK, parse, said, within},
+    dbus::{
+        error::is_unknown_method,
+        executor::{ExecutorProxy, RebootReport},
+    },
     observe::logging::chain,
 };
 
@@ -73,7 +76,7 @@ async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
     match tokio::time::timeout(QUICK, executor.cancel_downloads()).await {
         Ok(Ok(())) => Ok(Evidence::No),
         // An executor from before an upgrade cannot cancel, so the cycle waits.
-        Ok(Err(error)) if is_unknown(&error) => {
+        Ok(Err(error)) if is_unknown_method(&error) => {
             Ok(Systemd::new(context.bus.clone()).busy(&[FETCH_UNITS.to_owned()]).await)
         }
         Ok(Err(error)) => Err(format!("downloads cannot be cancelled: {}", said(&error))),
@@ -143,7 +146,7 @@ async fn refusal(context: &Context, job: &Job) -> Blocker {
 async fn at_work(context: &Context) -> Evidence {
     let said = async {
         let call = context.executor().await?.at_work().await;
-        if call.as_ref().is_err_and(is_unknown) {
+        if call.as_ref().is_err_and(is_unknown_method) {
             return Ok(Vec::new());
         }
         parse::<Vec<String>>(&call.map_err(|error| said(&error))?)
@@ -241,7 +244,7 @@ pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outco
     let call = tokio::time::timeout(QUICK, executor.awaited()).await;
     let awaited: Vec<Awaited> = match call {
         Err(_) => return Err("what is still starting cannot be determined: no answer".to_owned()),
-        Ok(Err(error)) if is_unknown(&error) => return Ok(None),
+        Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
         Ok(answer) => parse(&answer.map_err(|error| said(&error))?)?,
     };
     Ok((!awaited.is_empty()).then_some(Outcome::Awaited(awaited)))

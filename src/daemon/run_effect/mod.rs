@@ -13,7 +13,7 @@ use self::{
     packages::evidence,
 };
 use super::{
-    calls::{QUICK, is_unknown, parse, said, within},
+    calls::{QUICK, parse, said, within},
     canary::{self, Told},
     hooks,
     input::Input,
@@ -43,7 +43,10 @@ use crate::{
         reboot::stale::Report,
         workloads::health::HealthReport,
     },
-    dbus::executor::{ApplyReport, CheckReport, ExecutorProxy, UndoReport},
+    dbus::{
+        error::is_unknown_method,
+        executor::{ApplyReport, CheckReport, ExecutorProxy, UndoReport},
+    },
     observe::logging::chain,
 };
 
@@ -401,7 +404,7 @@ async fn restart_stale(
     let call = tokio::time::timeout(RESTART, executor.restart_stale(plan.as_str())).await;
     match call {
         Err(_) => Err(format!("the executor did not answer within {} s", RESTART.as_secs())),
-        Ok(Err(error)) if is_unknown(&error) => Ok(None),
+        Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
         Ok(answer) => parse(&answer.map_err(|error| said(&error))?).map(Some),
     }
 }

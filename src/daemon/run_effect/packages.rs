@@ -11,7 +11,8 @@ use crate::{
         cycle::event::{Event, Outcome},
         packages::unfinished::Unfinished,
     },
-    daemon::calls::{QUICK, is_unknown, parse, said, within},
+    daemon::calls::{QUICK, parse, said, within},
+    dbus::error::is_unknown_method,
 };
 
 /// After so long without a call the executor has left.
@@ -29,7 +30,7 @@ impl Context {
     pub(super) async fn packages(&self) -> Result<Unfinished, String> {
         let answer = match self.ask().await? {
             // One from before an upgrade is still there.
-            Err(error) if is_unknown(&error) => {
+            Err(error) if is_unknown_method(&error) => {
                 tokio::time::sleep(LEAVES).await;
                 self.ask().await?
             }
