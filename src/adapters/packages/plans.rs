@@ -39,6 +39,11 @@ struct Holds {
 }
 
 #[derive(Serialize, Deserialize)]
+struct Notes {
+    notes: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
 struct Chosen {
     by: String,
 }
@@ -216,6 +221,7 @@ pub fn forget_result(layout: &Layout, id: &PlanId, way: Way) -> Result<(), Packa
     state_file::remove(&file(layout, id, way.attempts()))?;
     if way == Way::Back {
         state_file::remove(&file(layout, id, "holds.json"))?;
+        state_file::remove(&file(layout, id, "back-notes.json"))?;
     }
     Ok(state_file::remove(&file(layout, id, way.result()))?)
 }
@@ -319,6 +325,25 @@ pub fn set_holds(layout: &Layout, id: &PlanId, held: &[String]) -> Result<(), Pa
 /// The packages the admin held before the rollback was begun, if it was.
 pub fn holds(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
     Ok(read::<Holds>(&file(layout, id, "holds.json"))?.map(|holds| holds.held))
+}
+
+/// Records what the rollback left as it was, one sentence for each file, user or package.
+pub fn set_rollback_notes(
+    layout: &Layout,
+    id: &PlanId,
+    notes: &[String],
+) -> Result<(), PackageError> {
+    write(&file(layout, id, "back-notes.json"), Notes { notes: notes.to_vec() })
+}
+
+/// What the rollback left as it was. An unreadable list becomes a note itself: it must neither
+/// fail a finished rollback nor pass for an exact one.
+#[must_use]
+pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
+    match read::<Notes>(&file(layout, id, "back-notes.json")) {
+        Ok(stored) => stored.map(|stored| stored.notes).unwrap_or_default(),
+        Err(error) => vec![format!("the list of what the rollback left is unreadable: {error}")],
+    }
 }
 
 /// Is the plan installed, or half installed, and not confirmed? Its rollback may be needed.
