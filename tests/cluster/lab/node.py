@@ -49,6 +49,8 @@ class Node(Machine):
         self._net = network
         self._dir = run.dir / name
         self.root = self._dir / "root"
+        self.layers = layers
+        self.upper = self._dir / "upper"
         self.console = self._dir / "console.log"
         self._nspawn: subprocess.Popen | None = None
         self._supervisor: threading.Thread | None = None

@@ -1,9 +1,30 @@
-"""The lab notices what it is there to notice: a reboot, a power cut, and two nodes out of service at once."""
+"""The lab notices what it is there to notice: a reboot, a power cut, two nodes out of service at once, and a changed disk."""
 
+import re
+
+from lab import machine_state
+from lab.cli import REPOSITORY
 from lab.fleet import Lab
 from lab.node import Node
 from lab.observer import DOWN, DRAINING, IN_SERVICE, Observer
 from lab.wait import until
+
+# Commands, and the difference that each makes.
+CHANGES = {
+    "echo >> /usr/bin/zcat": "/usr/bin/zcat",
+    "chmod u-s /usr/bin/passwd": "/usr/bin/passwd",
+    "chgrp adm /usr/share/doc/apt": "/usr/share/doc/apt",
+    "setcap cap_net_raw+p /usr/bin/sleep": "/usr/bin/sleep",
+    "ln -sfn bash /usr/bin/sh.lab": "/usr/bin/sh.lab",
+    "rm -r /usr/share/doc/sed": "/usr/share/doc/sed",
+    "rm /etc/issue; mkdir /etc/issue": "/etc/issue",
+    "touch /opt/new": "/opt/new",
+    "chmod 700 /var/log/nginx": "/var/log/nginx",
+    "echo >> /var/lib/dpkg/info/apt.postinst": "/var/lib/dpkg/info/apt.postinst",
+    "echo jq hold | dpkg --set-selections": "/var/lib/dpkg/status: jq:*",
+    "dpkg-divert --no-rename /usr/bin/jq": "/var/lib/dpkg/diversions: /usr/bin/jq",
+}
+NO_CHANGES = "cp -a /usr/bin/tar /tmp/tar; mv /tmp/tar /usr/bin/tar; touch /usr/share/doc/tar/* /var/log/new; ldconfig"
 
 
 def scenario(lab: Lab) -> None:
@@ -11,6 +32,7 @@ def scenario(lab: Lab) -> None:
     for number, node in enumerate((one, two)):
         node.id = f"{number:032x}"
     links_stay_inside(lab, one)
+    changes_are_seen(two)
 
     with lab.observe([one, two]) as observer:
         one.script("systemctl reboot", check=False)
@@ -52,6 +74,20 @@ def links_stay_inside(lab: Lab, node: Node) -> None:
         node.write(link, name)
         assert not list(target.iterdir()), f"{link} was written to the host"
         assert node.read(link) == node.read(f"{target}/{name}") == name
+
+
+def changes_are_seen(node: Node) -> None:
+    """The comparison of a node with its earlier state finds each kind of change, and excludes what the manual says."""
+    node.script("ln -s dash /usr/bin/sh.lab")
+    before = machine_state.capture(node)
+    node.script("\n".join([*CHANGES, NO_CHANGES]))
+    found = before.differences()
+    assert len(found) == len(CHANGES), machine_state.report(found)
+    before.assert_restored(*CHANGES.values())
+
+    section = (REPOSITORY / "docs/packages.md").read_text().split("### What is compared")[1].split("\n#")[0]
+    documented = re.findall("`(.*?)`", "".join(re.findall(r"^\|(.*?)\|", section, re.MULTILINE)))
+    assert documented == machine_state.EXCLUDED + machine_state.DATABASES, documented
 
 
 def sees(observer: Observer, node: Node, state: str) -> None:
