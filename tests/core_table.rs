@@ -40,6 +40,8 @@ mod promises;
 mod reboots;
 #[path = "core/repeats.rs"]
 mod repeats;
+#[path = "core/rollback.rs"]
+mod rollback;
 #[path = "core/situations.rs"]
 mod situations;
 #[path = "core/verdicts.rs"]

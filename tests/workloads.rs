@@ -101,6 +101,8 @@ async fn another_users_call_is_denied_whatever_it_asks_for() {
     denied(reply(executor.changelogs("x", "").await));
     denied(reply(executor.stage("x").await));
     denied(reply(executor.apply("x").await));
+    denied(reply(executor.preview_rollback().await));
+    denied(reply(executor.roll_back("x").await));
     denied(reply(executor.reboot_evidence().await));
     denied(reply(executor.record().await));
     denied(reply(executor.workloads().await));

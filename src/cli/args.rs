@@ -9,6 +9,7 @@ use super::{
     config::ConfigArgs,
     fleet_args::{Listing, Until},
     image_slots::SlotsArgs,
+    rollback::RollbackArgs,
     windows::WindowsArgs,
 };
 use crate::config::duration;
@@ -90,6 +91,12 @@ pub enum Command {
     /// Install the staged update without waiting for a maintenance window, and reboot only if needed. Still
     /// takes a slot, drains the machine and checks its health.
     Apply,
+    /// Roll back the last successful update: show what would change, then take a slot, drain, install the
+    /// earlier packages, reboot if needed, and check health.
+    ///
+    /// The rolled-back versions are not installed again until `allow`. Exits with 1 if the rollback is
+    /// impossible, or was not requested.
+    Rollback(RollbackArgs),
     /// Reboot this machine in its turn: take a slot, apply what is staged, reboot, verify.
     Reboot {
         /// Do not wait for a maintenance window. Still waits for a slot.
@@ -134,9 +141,9 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Cancel a requested reboot that has not begun.
+    /// Cancel a requested reboot or rollback that has not begun.
     Cancel,
-    /// Try a failed release, plan, package or container image again, or confirm that an upgrade to a new
+    /// Try a failed or rolled-back release, plan, package or container image again, or confirm that an upgrade to a new
     /// distribution release is complete. Then check for updates.
     Allow {
         /// The release's version, the plan's or image's first digits (as `explain` has them), the package's or

@@ -12,6 +12,7 @@ pub mod image_slots;
 mod output;
 pub mod plans;
 pub mod render;
+pub mod rollback;
 pub mod times;
 pub mod windows;
 

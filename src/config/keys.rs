@@ -198,6 +198,7 @@ keys! {
         value::choice;
     "packages.old_kernels", packages_old_kernels: OldKernels = OldKernels::Remove, value::choice;
     "packages.snapshot", packages_snapshot: Snapshot = Snapshot::Off, value::choice;
+    "packages.keep_rollback", packages_keep_rollback: Duration = 3 * DAY, between(Duration::ZERO, 90 * DAY);
     "packages.lock_wait", packages_lock_wait: Duration = secs(5 * 60), between(Duration::ZERO, HOUR);
     "canary.publish", canary_publish: bool = false, value::flag;
     "canary.follow", canary_follow: Option<String> = None, value::follow;

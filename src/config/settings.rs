@@ -335,6 +335,8 @@ pub struct Packages {
     pub old_kernels: OldKernels,
     /// `snapshot`: whether a snapshot of the root is the rollback (default `off`).
     pub snapshot: Snapshot,
+    /// `keep_rollback`: how long the last confirmed update can be rolled back (default 3d).
+    pub keep_rollback: Duration,
     /// `lock_wait`: how long other package managers are waited for before a transaction is refused
     /// (default 5m).
     pub lock_wait: Duration,

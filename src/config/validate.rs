@@ -418,6 +418,7 @@ impl Merged {
                 without_way_back: self.packages_without_way_back.value,
                 old_kernels: self.packages_old_kernels.value,
                 snapshot: self.packages_snapshot.value,
+                keep_rollback: self.packages_keep_rollback.value,
                 lock_wait: self.packages_lock_wait.value,
             },
             canary: Canary {

@@ -278,8 +278,10 @@ impl Agent {
     /// A step for what a person asks. While another lock is pending the policy is that of strategy "off", which
     /// would be the wrong reason to give.
     fn ask(&mut self, event: Event) -> Result<Option<String>, AgentError> {
-        let begins =
-            matches!(event, Event::Ask(Ask::Reboot { .. } | Ask::Rehearse { .. } | Ask::Apply));
+        let begins = matches!(
+            event,
+            Event::Ask(Ask::Reboot { .. } | Ask::Rehearse { .. } | Ask::Apply) | Event::RollBack(_)
+        );
         if begins && self.pending.is_some() {
             return Ok(Some(
                 "another lock is configured and not in force yet: ask again when it is".to_owned(),

@@ -24,7 +24,8 @@ pub(super) fn cycle(state: &State) -> Cycle {
     let (cause, failing): (Option<Cause>, Option<String>) = failure.unzip();
     let of = |job: &Job| (job.plan.clone(), job.reason.clone(), job.always_reboot || job.at_boot);
     let (plan, reason, reboots) = state.phase.job().map(of).unwrap_or_default();
-    Cycle { phase: state.phase.word().to_owned(), plan, reason, reboots, cause, failing }
+    let rollback = state.phase.job().is_some_and(|job| job.rollback);
+    Cycle { phase: state.phase.word().to_owned(), plan, rollback, reason, reboots, cause, failing }
 }
 
 /// Has the hooks of a point run, to their end: each has its own limit. Answers with why one of them

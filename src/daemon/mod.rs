@@ -25,6 +25,7 @@ mod omaha;
 pub mod paths;
 mod publisher;
 mod reporter;
+mod rollback;
 mod run_effect;
 mod service;
 mod snapshot;

@@ -9,7 +9,7 @@ use zbus::{Connection, fdo, message::Header, object_server::SignalEmitter};
 use super::{
     accept, command,
     input::{Input, now},
-    messages, missed,
+    messages, missed, rollback,
     snapshot::Snapshot,
 };
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
         AGENT_NAME, AGENT_PATH,
         agent::{AcceptRequest, AcceptedDoc, LockDoc},
         executor::{ExecutorProxy, PlanDetails},
+        rollback::RollbackPreview,
     },
     observe::logging::chain,
 };
@@ -200,6 +201,18 @@ impl ControlInterface {
         self.wish(Event::Ask(ask)).await
     }
 
+    fn refuse_during_cycle(&self) -> fdo::Result<()> {
+        let snapshot = self.snapshots.borrow();
+        let Some(job) = snapshot.state.phase.held() else { return Ok(()) };
+        let (phase, why) = (snapshot.state.phase.word(), &job.reason);
+        Err(failed(format!("a cycle is under way ({phase}, {why}): ask after it")))
+    }
+
+    async fn rollback_preview(&self, bus: &Connection) -> fdo::Result<RollbackPreview> {
+        self.refuse_during_cycle()?;
+        rollback::preview(bus).await.map_err(failed)
+    }
+
     async fn wish(&self, wish: Event) -> fdo::Result<()> {
         let (reply, answer) = oneshot::channel();
         let gone = |_| failed("the agent is stopping");
@@ -244,6 +257,22 @@ impl ControlInterface {
 
     async fn apply(&self) -> fdo::Result<()> {
         self.ask(Ask::Apply).await
+    }
+
+    async fn preview_rollback(&self, #[zbus(connection)] bus: &Connection) -> fdo::Result<String> {
+        json(&self.rollback_preview(bus).await?)
+    }
+
+    async fn roll_back(
+        &self,
+        plan: &str,
+        now: bool,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> fdo::Result<()> {
+        let (preview, by) = (self.rollback_preview(bus).await?, caller(bus, &header).await);
+        let request = rollback::request(preview, plan, now, &by).map_err(failed)?;
+        self.wish(Event::RollBack(request)).await
     }
 
     async fn reboot(&self, now: bool) -> fdo::Result<()> {
@@ -314,14 +343,8 @@ impl ControlInterface {
         #[zbus(connection)] bus: &Connection,
         #[zbus(header)] header: Header<'_>,
     ) -> fdo::Result<String> {
-        let plans = {
-            let snapshot = self.snapshots.borrow();
-            if let Some(job) = snapshot.state.phase.held() {
-                let (phase, why) = (snapshot.state.phase.word(), &job.reason);
-                return Err(failed(format!("a cycle is under way ({phase}, {why}): ask after it")));
-            }
-            snapshot.state.denied.keys().cloned().collect()
-        };
+        self.refuse_during_cycle()?;
+        let plans = self.snapshots.borrow().state.denied.keys().cloned().collect();
         let executor = ExecutorProxy::new(bus).await?;
         let said = executor.denied().await.map_err(|error| failed(chain(&error)))?;
         let denials: Denials = serde_json::from_str(&said).map_err(|e| failed(e.to_string()))?;

@@ -282,6 +282,11 @@ pub trait Control {
     fn check(&self) -> zbus::Result<String>;
     /// Has what is staged installed now, and the machine rebooted only if that is needed.
     fn apply(&self) -> zbus::Result<()>;
+    /// What the rollback of the last confirmed update would change: a
+    /// [`RollbackPreview`](super::rollback::RollbackPreview) as JSON.
+    fn preview_rollback(&self) -> zbus::Result<String>;
+    /// Requests that rollback. `plan`: the id in the preview; `now`: outside the windows too.
+    fn roll_back(&self, plan: &str, now: bool) -> zbus::Result<()>;
     /// Asks for a reboot; `now`: outside the windows too.
     fn reboot(&self, now: bool) -> zbus::Result<()>;
     /// Asks for the same without any update, to see what survives a reboot.
@@ -295,7 +300,7 @@ pub trait Control {
     fn turn(&self) -> zbus::Result<String>;
     /// Says that the caller's command has ended, or will not be started. Answers like `Turn`.
     fn end_turn(&self) -> zbus::Result<String>;
-    /// Forgets an asked-for reboot.
+    /// Cancels a requested reboot or rollback.
     fn cancel(&self) -> zbus::Result<()>;
 
     /// Sends a test message on every way: a JSON list of [`Tested`](crate::adapters::notify::Tested).

@@ -186,6 +186,9 @@ pub struct Cycle {
     pub plan: Option<PlanId>,
     /// Why.
     pub reason: String,
+    /// The plan is rolled back on an administrator's request.
+    #[serde(default)]
+    pub rollback: bool,
     /// It is to reboot, whatever comes of the plan.
     pub reboots: bool,
     /// What failed, if something did.
@@ -290,6 +293,11 @@ pub trait Executor {
     /// Goes back from a plan to exactly what was installed before, in a transient unit, as
     /// [`Executor::apply`] does: an [`UndoReport`].
     fn undo(&self, plan: &str) -> zbus::Result<String>;
+    /// What the rollback of the last confirmed update would change: a
+    /// [`RollbackPreview`](super::rollback::RollbackPreview).
+    fn preview_rollback(&self) -> zbus::Result<String>;
+    /// As [`Executor::undo`], for the last confirmed update. Its versions are denied.
+    fn roll_back(&self, plan: &str) -> zbus::Result<String>;
     /// Is a reboot needed? An [`Evidence`].
     fn reboot_evidence(&self) -> zbus::Result<String>;
     /// Tells whoever is logged in that the machine is about to be disturbed, in so many seconds.

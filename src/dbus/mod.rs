@@ -12,3 +12,4 @@ pub const EXECUTOR_PATH: &str = "/org/lockkeeper1/Executor";
 pub mod agent;
 pub mod error;
 pub mod executor;
+pub mod rollback;

@@ -342,7 +342,7 @@ pub fn against(
 pub fn deny(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
     let Some(source) = plans::source(layout, id)? else { return Ok(()) };
     let mut memory = places.recall()?;
-    if memory.deny(source.version, id.clone()) {
+    if memory.deny(source.version, id.clone(), plans::confirmed_at(layout, id)?.is_some()) {
         places.remember(&memory)?;
     }
     Ok(())

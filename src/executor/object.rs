@@ -1,6 +1,6 @@
 //! The object behind the D-Bus service: who may call it, and the locks that its methods take.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use tokio::sync::Mutex;
 use tracing::warn;
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     adapters::{command::FETCH_UNITS, packages::plans::Way},
+    config::settings::Settings,
     core::packages::plan::PlanId,
     dbus::error::Error,
     observe::logging::chain,
@@ -34,6 +35,8 @@ pub(super) struct Executor {
     pub(super) packages: WorkLock,
     /// Held by a verb about what runs: a long download must not keep a cycle waiting.
     pub(super) workloads: Mutex<()>,
+    /// Held while the kept rollback is simulated or run: both rewrite its index.
+    pub(super) rollback: Mutex<()>,
     /// Held while hooks run: no two of them do at a time.
     pub(super) hooks: Mutex<hooks::Tried>,
     pub(super) ties: Mutex<tie::Known>,
@@ -47,6 +50,7 @@ impl Executor {
             allowed,
             packages: WorkLock::default(),
             workloads: Mutex::new(()),
+            rollback: Mutex::new(()),
             hooks: Mutex::new(None),
             ties: Mutex::default(),
             calls,
@@ -60,6 +64,12 @@ impl Executor {
             Error::Failed(text.to_owned())
         };
         Rules::read(&self.context.config).ok_or_else(unreadable)
+    }
+
+    /// `packages.keep_rollback`. A mistake in the configuration must not cost the rollback, so it has a default.
+    pub(super) fn keep_rollback(&self) -> Duration {
+        let rules = Rules::read(&self.context.config);
+        rules.map_or_else(|| Settings::default().packages, |rules| rules.packages).keep_rollback
     }
 
     /// Counts the call, if its sender may call at all.

@@ -19,13 +19,15 @@ use super::{
     object::Executor,
     own_unit,
     packages::{
-        apply, at_boot, check, denied, describe, old_kernels, repair, stage, undo, unfinished,
+        apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
+        unfinished,
     },
     reboot::{evidence, request, soft, stale},
     workloads::{outlook, record, record_file, restore, verify},
 };
 use crate::{
     adapters::{
+        clock,
         image_slots::is_on_trial,
         node,
         packages::{plans::Way, progress, snapshot},
@@ -365,6 +367,29 @@ impl Executor {
         json(&report)
     }
 
+    async fn preview_rollback(
+        &self,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> Result<String, Error> {
+        let _call = self.admit(bus, &header).await?;
+        let _turn = self.rollback.lock().await;
+        let (layout, keep) = (&self.context.layout, self.keep_rollback());
+        json(&packages(rollback::preview(layout, keep, clock::wall()).await)?)
+    }
+
+    async fn roll_back(
+        &self,
+        plan: &str,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> Result<String, Error> {
+        let _call = self.admit(bus, &header).await?;
+        let (plan, program) = (plan_id(plan)?, done(own_unit::own_program())?);
+        let _turns = (self.packages.preempt().await, self.rollback.lock().await);
+        json(&rollback::roll_back(&self.context, &self.run(bus, &program, &plan, Way::Back)).await?)
+    }
+
     async fn reboot_evidence(
         &self,
         #[zbus(connection)] bus: &Connection,
@@ -537,7 +562,7 @@ impl Executor {
             }
             // Before the plan forgets that it has one.
             snapshot::free(&self.context.layout, plan).await;
-            packages(confirm::confirm(&self.context.layout, plan))?;
+            packages(confirm::confirm_and_keep(&self.context.layout, plan, self.keep_rollback()))?;
         }
         self.tidy(plan.as_ref())?;
         old_kernels::confirmed(&self.context, bus).await;

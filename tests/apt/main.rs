@@ -25,6 +25,7 @@ mod kernels;
 mod people;
 mod releases;
 mod removals;
+mod requested_rollback;
 #[path = "../support/server.rs"]
 mod server;
 mod snapshots;

@@ -24,7 +24,7 @@ use lockkeeper::{
     },
     dbus::executor::{ApplyReport, UndoReport},
     executor::{
-        cycle::confirm::confirm,
+        cycle::confirm::{confirm, confirm_and_keep},
         packages::{
             apply::verify_installed,
             stage::{arrange, stage},
@@ -38,6 +38,7 @@ use crate::{
     archive::{Archive, Package, run},
     disk::{Disk, is_mounted},
     failed, files, plan, refused,
+    requested_rollback::KEEP,
     system::System,
     undo,
 };
@@ -238,6 +239,22 @@ async fn the_last_snapshot_stays_until_the_next_and_one_on_trial_as_long_as_it_i
     let third = node.staged().await;
     assert_eq!(apply(system, &third.id).await, ApplyReport::Applied);
     assert_eq!(files(&node.disk.top().join(".lockkeeper")), [third.id.as_str()]);
+}
+
+#[tokio::test]
+async fn a_confirmed_plan_is_rolled_back_by_its_packages_and_later_data_stays() {
+    let node = node();
+    let system = &node.system;
+    let plan = node.staged().await;
+    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    confirm_and_keep(&system.layout, &plan.id, KEEP).unwrap();
+    system.write("var/lib/orders", "of the night");
+    assert_eq!(undo(system, &plan.id).await, UndoReport::Undone);
+    assert!(!is_pending(system).await);
+    assert_eq!(
+        (&*system.version("alpha"), &*system.read("var/lib/orders")),
+        ("ii 1.0", "of the night")
+    );
 }
 
 #[tokio::test]

@@ -137,6 +137,10 @@ fn durations_need_units_that_exist() {
             "[check]\ninterval = \"5s\"",
             "2:12: check.interval: \"5s\" is too short; at least \"10s\"",
         ),
+        (
+            "[packages]\nkeep_rollback = \"91d\"",
+            "2:17: packages.keep_rollback: \"91d\" is too long; at most \"90d\"",
+        ),
         ("[check]\ninterval = \"8d\"", "2:12: check.interval: \"8d\" is too long; at most \"7d\""),
         (
             "[check]\ninterval = \"30m 1h\"",

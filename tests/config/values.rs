@@ -67,7 +67,7 @@ fn every_key_arrives_where_it_belongs() {
          schedule = { spread = \"11m\", min_remaining = \"12m\" }\n\
          packages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \"refuse\", lock_wait = \"13m\", \
          origins = [\"o=Docker,a=${codename}\"], allow = [\"lib*\"], deny = [\"libx\"], \
-         new_dependencies = \"refuse\", removals = \"allow\", phased = \"ignore\", old_kernels = \"keep\", snapshot = \"btrfs\" }\n\
+         new_dependencies = \"refuse\", removals = \"allow\", phased = \"ignore\", old_kernels = \"keep\", keep_rollback = \"0s\", snapshot = \"btrfs\" }\n\
          canary = { publish = true, follow = \"first\", soak = \"14m\" }\n\
          services = { restart = \"list\", never = [\"sql*\"], by_reboot = [\"a.service\"] }\n\
          workloads = { ignore = [\"foo*.service\"], resurrected = \"stop\", users = [\"alice\", \"ci-*\"], start_anyway = [\"report\"] }\n\
@@ -143,6 +143,7 @@ fn every_key_arrives_where_it_belongs() {
     assert_eq!(settings.packages.without_way_back, WithoutWayBack::Refuse);
     assert_eq!(settings.packages.old_kernels, OldKernels::Keep);
     assert_eq!(settings.packages.snapshot, Snapshot::Btrfs);
+    assert_eq!(settings.packages.keep_rollback, secs(0));
     assert_eq!(settings.packages.lock_wait, secs(13 * 60));
     assert!(settings.canary.publish);
     assert_eq!(settings.canary.follow.as_deref(), Some("first"));

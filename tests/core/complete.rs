@@ -54,6 +54,7 @@ fn event(event: &Event) -> usize {
         Event::Ask(Ask::Rehearse { .. }) => 12,
         Event::Ask(Ask::Apply) => 13,
         Event::Command(_) => 14,
+        Event::RollBack(_) => 15,
     }
 }
 
@@ -118,6 +119,6 @@ fn every_variant_has_its_row() {
     occur("phase", rows.iter().map(|row| phase(&row.state.phase)), 23);
     occur("supply task", rows.iter().map(|row| supply(&row.state.supply.task)), 3);
     occur("task", rows.iter().map(|row| task(&row.state.task)), 3);
-    occur("event", events::all(events::STALE).iter().map(|(_, e)| event(e)), 15);
+    occur("event", events::all(events::STALE).iter().map(|(_, e)| event(e)), 16);
     occur("outcome", events::outcomes().iter().map(|(_, o)| outcome(o)), 28);
 }

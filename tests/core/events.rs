@@ -13,7 +13,7 @@ use lockkeeper::core::{
     workloads::health::{Awaited, Evidence, HealthReport},
 };
 
-use crate::support::{CHOICE, NIGHT, done, plan, wall};
+use crate::support::{CHOICE, NIGHT, done, plan, rollback_request, wall};
 
 /// The id of an effect that nobody waits for.
 pub const STALE: EffectId = EffectId(3);
@@ -50,6 +50,7 @@ pub fn facts() -> Vec<(&'static str, Event)> {
         ("ask apply", Event::Ask(Ask::Apply)),
         ("ask rehearsal", Event::Ask(Ask::Rehearse { now: true })),
         ("ask command", Event::Command(News::Asked(by_hand::command()))),
+        ("ask rollback", Event::RollBack(rollback_request(plan(2).id, false))),
         ("allow", Event::Allow(plan(0).id)),
         ("accept", Event::Accept(accepted(false))),
         ("accept and allow", Event::Accept(accepted(true))),

@@ -175,6 +175,10 @@ fn changes(row: &Situation, after: &State) -> Vec<String> {
     let rebooted = after.rebooted_for.join(", ");
     note(before.rebooted_for != after.rebooted_for, format!("rebooted for: [{rebooted}]"));
     note(before.request != after.request, format!("request: {}", yes(after.request.is_some())));
+    let rollback = after.rollback.as_ref();
+    let rollback = rollback
+        .map_or("none", |request| if request.is_pending() { "requested" } else { "refused" });
+    note(before.rollback != after.rollback, format!("rollback: {rollback}"));
     note(before.denied != after.denied, format!("denied: {}", after.denied.len()));
     let hold_off = after.hold_off.as_ref().map_or("none", |hold_off| hold_off.why.code.as_str());
     note(before.hold_off != after.hold_off, format!("held off: {hold_off}"));

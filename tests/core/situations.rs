@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::by_hand;
+use crate::{by_hand, rollback};
 use lockkeeper::core::{
     cycle::{
         effect::EffectId,
@@ -170,10 +170,25 @@ fn hold_off(until: u64) -> Option<HoldOff> {
 
 /// Every row, in the order of the cycle.
 pub fn all() -> Vec<Situation> {
-    [supply(), waits(), queue(), held(), reboots(), ends(), failures(), systems()]
+    [supply(), waits(), queue(), held(), reboots(), ends(), failures(), systems(), rollbacks()]
         .into_iter()
         .flatten()
         .collect()
+}
+
+fn rollbacks() -> Vec<Situation> {
+    let phases = [
+        ("requested rollback, queued", "queued"),
+        ("requested rollback, recording", "recording"),
+        ("requested rollback, undoing", "undoing"),
+        ("requested rollback, confirming", "confirming"),
+    ];
+    let situation = |(name, phase)| {
+        let state = rollback::reach(phase);
+        let (phase, supply) = (state.phase.clone(), quiet(entered()).supply);
+        row(name, running(State { entered: entered(), supply, ..state }, phase))
+    };
+    phases.map(situation).into()
 }
 
 fn supply() -> Vec<Situation> {

@@ -14,7 +14,7 @@ use crate::{
     chances::Luck,
     explore::{Found, explore},
     machine::{Release, image, release},
-    support::{NIGHT, now, policy, quiet, staged},
+    support::{NIGHT, now, policy, quiet, rollback_request, staged},
     world::{Rules, Setup, World, name},
 };
 
@@ -74,6 +74,13 @@ pub fn asked() -> State {
     let mut state = quiet(at);
     state.request = Some(Request { at: at.wall, now: false, rehearsal: false });
     state
+}
+
+/// One node that runs the first release, and whose admin has requested its rollback.
+fn requested_rollback() -> Scope {
+    let scope = Scope::default();
+    let rollback = Some(rollback_request(scope.releases[0].plan.id.clone(), false));
+    Scope { start: State { rollback, ..quiet(now(NIGHT, 0)) }, ..scope }
 }
 
 fn policies(n: usize, scope: &Scope) -> [Policy; 3] {
@@ -217,6 +224,21 @@ fn one_node_with_a_bad_release_goes_back_and_halts() {
 fn one_node_without_a_reboot_survives_any_three_mishaps() {
     let scope = Scope { releases: without_reboot(), ..Scope::default() };
     holds("one node, no reboot", Scope { luck: mishaps(), budget: 3, ..scope });
+}
+
+#[test]
+fn one_node_rolls_back_on_request_despite_mishaps_and_admins() {
+    holds("one node, rollback", Scope { luck: mishaps(), budget: 3, ..requested_rollback() });
+    holds(
+        "one node, rollback, admins",
+        Scope { luck: Luck::all(), budget: 2, ..requested_rollback() },
+    );
+}
+
+#[test]
+fn two_nodes_roll_back_on_request_one_at_a_time() {
+    let scope = Scope { nodes: 2, luck: mishaps(), budget: 1, sample: 8, ..requested_rollback() };
+    holds("two nodes, rollback", scope);
 }
 
 #[test]

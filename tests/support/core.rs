@@ -13,6 +13,7 @@ use lockkeeper::core::{
         effect::{Effect, EffectId},
         event::{Event, Outcome},
         policy::Policy,
+        rollback::RollbackRequest,
         state::{Job, Phase, Staged, State, Task},
         step::Step,
     },
@@ -121,6 +122,13 @@ pub fn job(plan: Option<PlanId>) -> Job {
         image: false,
         ..Job::default()
     }
+}
+
+/// A request to roll back `plan`, whose saved packages last for three more days.
+pub fn rollback_request(plan: PlanId, now: bool) -> RollbackRequest {
+    let reason = "rollback of package-0, requested by alice".to_owned();
+    let (at, until) = (wall(NIGHT), wall(NIGHT + 3 * 86_400));
+    RollbackRequest { plan, reason, at, until, now, refused: None }
 }
 
 /// A fresh state whose next check is far away, at `at`.

@@ -234,6 +234,7 @@ impl World {
             let mut machine = Machine::new();
             machine.asked = state.request.is_some();
             machine.wish = machine.asked;
+            machine.installed = u32::from(state.rollback.is_some());
             if setup.finite {
                 normal::state(&mut state, &machine, setup.supply, Mono(0));
             }

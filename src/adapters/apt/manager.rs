@@ -14,7 +14,9 @@ use crate::{
     adapters::{
         layout::Layout,
         microcode,
-        packages::{Answer, Condition, News, PackageManager, Resolved, Wanted, snapshot},
+        packages::{
+            Answer, Condition, Leftovers, News, PackageManager, Resolved, Wanted, snapshot,
+        },
     },
     config::settings::{Snapshot, WithoutWayBack},
     core::{
@@ -91,6 +93,14 @@ impl PackageManager for Apt<'_> {
 
     fn clear(&self, id: &PlanId) -> Result<(), AptError> {
         repository::clear(self.layout, id)
+    }
+
+    fn clear_stage(&self, id: &PlanId) -> Result<(), AptError> {
+        repository::clear_stage(self.layout, id)
+    }
+
+    fn preview_rollback<'a>(&'a self, plan: &'a Plan) -> Answer<'a, Result<Leftovers, String>> {
+        undo::preview(self.layout, plan).boxed()
     }
 
     fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> Answer<'a, Vec<String>> {

@@ -228,11 +228,16 @@ pub async fn simulate(layout: &Layout, repository: &Repository) -> Result<Simula
 
 /// Removes all that a stage consists of; the plan's documents stay.
 pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
+    clear_stage(layout, id)?;
+    super::plans::discard_rollback(layout, id)
+}
+
+/// The same, but the saved packages stay. The snapshot is forgotten: a later rollback to it would lose all data
+/// written since.
+pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     super::plans::withdraw(layout, id)?;
     let dir = layout.plan(id);
     let parts = [
-        "back",
-        "back.json",
         "snapshot.json",
         "debs",
         "download",

@@ -131,10 +131,20 @@ pub async fn lack(layout: &Layout, plan: &Plan, earlier: u64) -> Result<Option<L
 pub async fn check_beside(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let load = Load::of(&sizes(layout, plan).await?);
     let bytes = load.whole.saturating_add(load.in_boot(Boot::of(layout)));
-    match file_system::lack(vec![Need::new(layout.at("usr"), bytes)])? {
+    let lack = || file_system::lack(vec![Need::new(layout.at("usr"), bytes)]);
+    make_room(layout, lack()?.as_ref())?;
+    match lack()? {
         None => Ok(()),
         Some(lack) => refuse(layout, lack).await,
     }
+}
+
+/// Deletes the kept rollback of the last update, if it lies on the file system that is too small.
+pub fn make_room(layout: &Layout, lack: Option<&Lack>) -> Result<(), AptError> {
+    if lack.is_some_and(|lack| lack.mount == mount_point(&layout.plans())) {
+        plans::discard_kept(layout, "the next update needs the space")?;
+    }
+    Ok(())
 }
 
 async fn refuse(layout: &Layout, lack: Lack) -> Result<(), AptError> {
@@ -215,12 +225,13 @@ fn objection(
     Objection::new(Code::Space, format!("{mount} has no room for it: it takes {much}{remedies}"))
 }
 
-/// What stages take that a new one replaces.
+/// The space that a new stage may free: older stages, and the kept rollback.
 fn staged(layout: &Layout) -> Result<Need, AptError> {
     let mut taken = Need::new(layout.plans(), 0);
     for id in plans::all(layout)? {
         if !plans::is_needed(layout, &id) {
-            taken = taken.and(&file_system::taken_by(&layout.plan(&id)));
+            let replaced = file_system::taken_by(&layout.plan(&id).join(plans::REPLACED));
+            taken = taken.and(&file_system::taken_by(&layout.plan(&id)).without(&replaced));
         }
     }
     Ok(taken)

@@ -25,6 +25,7 @@ pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     if space::lack(layout, plan, earlier.bytes()).await?.is_some() {
         // An older stage is of use until there is a newer one, unless it is in its way.
         plans::prune(layout, &plan.id)?;
+        space::make_room(layout, space::lack(layout, plan, earlier.bytes()).await?.as_ref())?;
     }
     space::check(layout, plan, 0).await?;
     let without = space::lack(layout, plan, earlier.bytes()).await?;

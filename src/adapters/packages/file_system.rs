@@ -45,6 +45,14 @@ impl Need {
         Self { bytes, files, ..self }
     }
 
+    /// The same without `part`.
+    #[must_use]
+    pub fn without(self, part: &Self) -> Self {
+        let (bytes, files) =
+            (self.bytes.saturating_sub(part.bytes), self.files.saturating_sub(part.files));
+        Self { bytes, files, ..self }
+    }
+
     /// Where.
     #[must_use]
     pub fn path(&self) -> &Path {

@@ -101,6 +101,15 @@ pub struct Resolved {
     pub kept_back: Vec<KeptBack>,
 }
 
+/// What the rollback of a confirmed plan would leave in place.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leftovers {
+    /// New packages that the running kernel needs.
+    pub packages: Vec<String>,
+    /// Paths that were changed after the installation.
+    pub changed_since: Vec<String>,
+}
+
 /// What is new in a package.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
@@ -143,6 +152,18 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
 
     /// Removes all that a stage consists of; the plan's documents stay.
     fn clear(&self, id: &PlanId) -> Result<(), PackageError>;
+
+    /// As [`Self::clear`], but keeps the rollback if [`Self::preview_rollback`] can use it.
+    fn clear_stage(&self, id: &PlanId) -> Result<(), PackageError> {
+        self.clear(id)
+    }
+
+    /// Simulates the rollback of a confirmed plan, and changes nothing on the system. The inner error says why the
+    /// rollback is impossible.
+    fn preview_rollback<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Result<Leftovers, String>> {
+        let why = "only apt can roll back an update after it has succeeded";
+        Box::pin(ready(Ok(Err(why.to_owned()))))
+    }
 
     /// Arranges for a staged plan to begin with a snapshot, if that is configured ([`snapshot`]). A
     /// manager that takes none refuses that.

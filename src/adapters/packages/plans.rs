@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{PackageError, durable, snapshot::Arranged, way_back::WayBack};
@@ -19,6 +20,8 @@ use crate::{
 };
 
 const SCHEMA: u32 = 1;
+/// The subdirectory of a plan with the files that its rollback replaced in /etc. It is never deleted.
+pub const REPLACED: &str = "replaced";
 
 /// A document with the schema its reader checks first.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +54,11 @@ struct Chosen {
 #[derive(Serialize, Deserialize)]
 struct Of {
     release: Source,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Confirmed {
+    at: Timestamp,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -162,6 +170,12 @@ pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
         return Err(PackageError::Damaged { id: id.clone(), why });
     }
     Ok(plan)
+}
+
+/// Whether a check has written the plan down, and it has not been pruned since.
+#[must_use]
+pub fn exists(layout: &Layout, id: &PlanId) -> bool {
+    file(layout, id, "plan.json").exists()
 }
 
 /// Has the stage been published?
@@ -346,11 +360,47 @@ pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
     }
 }
 
+/// Records that a plan is confirmed, and that its rollback is kept for `rebootctl rollback`.
+pub fn keep_rollback(layout: &Layout, id: &PlanId, at: Timestamp) -> Result<(), PackageError> {
+    write(&file(layout, id, "confirmed.json"), Confirmed { at })
+}
+
+/// When a plan was confirmed, if its rollback is kept.
+pub fn confirmed_at(layout: &Layout, id: &PlanId) -> Result<Option<Timestamp>, PackageError> {
+    Ok(read::<Confirmed>(&file(layout, id, "confirmed.json"))?.map(|confirmed| confirmed.at))
+}
+
+/// Whether the rollback of a plan is kept, and has not been started. An unreadable record counts, so that it
+/// can be discarded.
+fn is_kept(layout: &Layout, id: &PlanId) -> bool {
+    file(layout, id, "confirmed.json").exists() && !is_gone_back_from(layout, id).unwrap_or(true)
+}
+
+/// The confirmed plan whose rollback is kept. There is at most one.
+pub fn kept(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
+    Ok(all(layout)?.into_iter().find(|id| is_kept(layout, id)))
+}
+
+/// Deletes the rollback of a plan. In this order, an interruption never puts a confirmed plan on trial again.
+pub fn discard_rollback(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    state_file::remove(&file(layout, id, "back.json"))?;
+    durable::remove(&layout.back(id))?;
+    Ok(state_file::remove(&file(layout, id, "confirmed.json"))?)
+}
+
+/// Deletes the kept rollback, and logs the `reason`. Returns whether there was one.
+pub fn discard_kept(layout: &Layout, reason: &str) -> Result<bool, PackageError> {
+    let Some(id) = kept(layout)? else { return Ok(false) };
+    discard_rollback(layout, &id)?;
+    tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
+    Ok(true)
+}
+
 /// Is the plan installed, or half installed, and not confirmed? Its rollback may be needed.
 fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let begun =
         matches!(result(layout, id, Way::There)?, Some(Outcome::Complete | Outcome::Failed { .. }));
-    Ok(begun && way_back(layout, id)?.is_some())
+    Ok(begun && !is_kept(layout, id) && way_back(layout, id)?.is_some())
 }
 
 /// Is its transaction under way, or may its rollback be needed? One whose documents cannot be read
@@ -372,13 +422,31 @@ pub fn prune_systems(layout: &Layout, keep: &PlanId) -> Result<(), PackageError>
     Ok(())
 }
 
-/// Removes all plans of packages but `keep`, and but those whose transaction is under way or that have not been
-/// confirmed since.
+/// Removes all plans of packages except `keep`, the one whose rollback is kept, and those that are under way or
+/// on trial.
 pub fn prune(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
     for id in all(layout)? {
-        if id != *keep && !is_needed(layout, &id) {
-            withdraw(layout, &id)?;
-            durable::remove(&layout.plan(&id))?;
+        if id != *keep && !is_needed(layout, &id) && !is_kept(layout, &id) {
+            remove(layout, &id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a plan's directory, except for [`REPLACED`].
+fn remove(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    withdraw(layout, id)?;
+    // A count of attempts without its result would look like a running transaction.
+    forget_result(layout, id, Way::There)?;
+    forget_result(layout, id, Way::Back)?;
+    let directory = layout.plan(id);
+    if !directory.join(REPLACED).exists() {
+        return durable::remove(&directory);
+    }
+    for entry in fs::read_dir(&directory).map_err(PackageError::io("read", &directory))? {
+        let entry = entry.map_err(PackageError::io("read", &directory))?;
+        if entry.file_name() != REPLACED {
+            durable::remove(&entry.path())?;
         }
     }
     Ok(())

@@ -12,6 +12,7 @@ mod leave;
 mod lock;
 mod migrate;
 mod reach;
+mod rollback;
 mod stale;
 mod unattended;
 
@@ -40,6 +41,7 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Workloads { json } => agent::workloads(json).await,
         Command::Hooks { json, config_root } => hooks::hooks(json, &config_root),
         Command::Apply => agent::apply().await,
+        Command::Rollback(args) => rollback::rollback(args).await,
         Command::Reboot { now } => agent::reboot(now).await,
         Command::Allow { name, json } => agent::allow(&name, json).await,
         Command::Rehearse { now } => agent::rehearse(now).await,

@@ -28,6 +28,9 @@ pub struct Memory {
     pub schema: u32,
     /// The release that it runs: all of its packages that the node has were seen to be installed.
     pub current: Option<Version>,
+    /// The release that ran before `current`, for a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Version>,
     /// A release of which something was installed since, and not all.
     #[serde(default)]
     pub partial: Option<Version>,
@@ -59,6 +62,9 @@ impl Memory {
         }
         let before = (self.current.clone(), self.partial.clone());
         if complete {
+            if self.current.as_ref() != Some(version) {
+                self.previous = self.current.take();
+            }
             (self.current, self.partial) = (Some(version.clone()), None);
         } else {
             self.partial = Some(version.clone()).filter(|_| self.current.as_ref() != Some(version));
@@ -116,8 +122,15 @@ impl Memory {
         })
     }
 
-    /// A plan of a release failed: neither is tried again. Whether that is news.
-    pub fn deny(&mut self, version: Version, plan: PlanId) -> bool {
+    /// A plan of a release is rolled back: neither is tried again. If the plan had been confirmed, its release
+    /// no longer runs here. Whether that is news.
+    pub fn deny(&mut self, version: Version, plan: PlanId, confirmed: bool) -> bool {
+        if confirmed {
+            self.partial.take_if(|partial| *partial == version);
+            if self.current.as_ref() == Some(&version) {
+                self.current = self.previous.take();
+            }
+        }
         let plan = self.failed.entry(version.clone()).or_default().insert(plan);
         self.denied.insert(version) || plan
     }
@@ -141,6 +154,7 @@ impl Default for Memory {
         Self {
             schema: SCHEMA,
             current: None,
+            previous: None,
             partial: None,
             denied: BTreeSet::new(),
             failed: BTreeMap::new(),
@@ -257,11 +271,25 @@ mod tests {
     }
 
     #[test]
+    fn after_the_rollback_of_a_confirmed_release_the_previous_one_runs() {
+        let mut memory = Memory::default();
+        let [one, two] = [1, 2].map(|major| Version::new(major, 0, 0));
+        for version in [&one, &two, &two] {
+            memory.runs(version, true);
+        }
+        let plan = PlanId::parse(&"a".repeat(64)).unwrap();
+        for _ in 0..2 {
+            memory.deny(two.clone(), plan.clone(), true);
+            assert_eq!(memory.current.as_ref(), Some(&one));
+        }
+    }
+
+    #[test]
     fn what_failed_is_denied_until_it_is_allowed() {
         let (mut memory, version) = (Memory::default(), Version::new(1, 0, 0));
         let plan = PlanId::of(&[], &[]);
-        assert!(memory.deny(version.clone(), plan.clone()));
-        assert!(!memory.deny(version.clone(), plan.clone()) && !memory.runs(&version, true));
+        assert!(memory.deny(version.clone(), plan.clone(), false));
+        assert!(!memory.deny(version.clone(), plan.clone(), false) && !memory.runs(&version, true));
         assert_eq!(memory.denials(), [(version.clone(), [plan].into())].into());
         assert!(memory.allow(&version) && !memory.allow(&version) && memory == Memory::default());
         memory.denied.insert(version.clone());

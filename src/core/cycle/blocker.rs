@@ -29,6 +29,8 @@ pub enum Kind {
     Clock,
     /// What is staged would be refused.
     Plan,
+    /// The requested rollback would be refused.
+    Rollback,
     /// A job or a deployment is at work, or something is still starting.
     Work,
     /// Somebody tries an image by hand: a reboot would start it, or leave it.
@@ -50,6 +52,9 @@ impl Kind {
             Self::Work => Verdict::new(Word::AtWork, text),
             Self::Plan => {
                 Verdict::new(Word::PlanRefused, format!("what is staged is not installed: {text}"))
+            }
+            Self::Rollback => {
+                Verdict::new(Word::RollbackRefused, format!("cannot roll back: {text}"))
             }
             Self::Clock => Verdict::new(Word::ClockUnset, text),
             Self::Trial => Verdict::new(Word::ImageTried, text),
@@ -75,6 +80,7 @@ impl Kind {
             Self::Alerts => "which alerts fire",
             Self::Work => "what is at work",
             Self::Plan => "whether what is staged may be installed",
+            Self::Rollback => "whether the update can be rolled back",
             Self::Clock => "whether the clock is right",
             Self::Trial => "whether an image is tried by hand",
             Self::Power => "whether the machine runs on battery",
@@ -121,6 +127,19 @@ impl Blocker {
             _ => None,
         }
     }
+}
+
+/// Why the requested rollback is impossible. While a package manager is running, a refusal proves nothing.
+#[must_use]
+pub fn rollback_refusal(blockers: &[Blocker]) -> Option<String> {
+    let of = |kind| blockers.iter().filter(move |blocker| blocker.kind == kind);
+    if of(Kind::PackagesAtWork).any(|blocker| blocker.evidence != Evidence::No) {
+        return None;
+    }
+    of(Kind::Rollback).find_map(|blocker| match &blocker.evidence {
+        Evidence::Yes { reasons } => Some(reasons.join("; ")),
+        Evidence::No | Evidence::Unknown { .. } => None,
+    })
 }
 
 /// May a job go on, by these? Unknown is a no.

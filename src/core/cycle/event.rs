@@ -5,7 +5,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{blocker::Blocker, command::News, effect::EffectId, state::Accepted};
+use super::{
+    blocker::Blocker, command::News, effect::EffectId, rollback::RollbackRequest, state::Accepted,
+};
 use crate::core::{
     lock::semaphore::Views,
     packages::{
@@ -29,6 +31,8 @@ pub enum Event {
     Ask(Ask),
     /// An admin lets a plan that failed be tried again.
     Allow(PlanId),
+    /// An administrator requests the rollback of the last confirmed update.
+    RollBack(RollbackRequest),
     /// Somebody takes this machine as it is.
     Accept(Accepted),
     /// News of an admin's command.
@@ -61,7 +65,7 @@ pub enum Ask {
     },
     /// Install what is staged now, also outside the windows, and reboot only if that is needed.
     Apply,
-    /// Forget an earlier `Reboot` or `Apply`, as long as nothing was disturbed.
+    /// Forget an earlier `Reboot`, `Apply` or rollback, as long as nothing was disturbed.
     Cancel,
 }
 

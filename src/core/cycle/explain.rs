@@ -60,6 +60,8 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
         refused(state).filter(|_| !says_why(&verdict, state)),
         last_attempt(state, policy, now),
         requested(state, &verdict),
+        rollback_refused(state),
+        rolled_back(state),
         halted(state).filter(|_| state.phase.held().is_none()),
     ]
     .into_iter()
@@ -162,6 +164,7 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
 
 fn failed(job: &Job, reason: &str, halted: bool) -> String {
     let what = match job {
+        Job { rollback: true, .. } => "the rollback failed",
         Job { plan: Some(_), .. } => "the update failed",
         Job { command: Some(_), .. } => "this machine is not healthy after a command",
         Job { rehearsal: true, .. } => "the rehearsal shows what does not survive a reboot",
@@ -230,6 +233,9 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(problem) = &state.supply.problem {
         return problem.clone();
     }
+    if let Some(refused) = rollback_refused(state) {
+        return refused;
+    }
     if let Some(denied) = denied(state).next() {
         return denied;
     }
@@ -247,6 +253,9 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
     }
     if let Some(no_room) = no_room(state) {
         return no_room;
+    }
+    if let Some(rolled_back) = rolled_back(state) {
+        return rolled_back;
     }
     if let Some(hole) = hole(state) {
         return hole;
@@ -308,12 +317,13 @@ fn halted(state: &State) -> Option<Verdict> {
 
 /// A reboot that was asked for, as long as it waits.
 fn requested(state: &State, verdict: &Verdict) -> Option<Verdict> {
-    let (what, since) = match (&state.request, state.at_once) {
+    let (what, since) = match (&state.request, gate::pending_rollback(state), state.at_once) {
         _ if state.phase.held().is_some() => return None,
-        (Some(request), _) if request.rehearsal => ("a rehearsal of a reboot", request.at),
-        (Some(request), _) => ("a reboot", request.at),
-        (None, Some(at)) => ("an installation at once", at),
-        (None, None) => return None,
+        (Some(request), ..) if request.rehearsal => ("a rehearsal of a reboot", request.at),
+        (_, Some(rollback), _) => ("a rollback", rollback.at),
+        (Some(request), ..) => ("a reboot", request.at),
+        (.., Some(at)) => ("an installation at once", at),
+        (None, None, None) => return None,
     };
     let text = format!(
         "{what} was asked for, and waits (`rebootctl cancel` takes it back): {}",
@@ -428,6 +438,15 @@ fn faulty(state: &State) -> Option<Verdict> {
     (!each.is_empty()).then(|| Verdict::new(Word::UpdateWaits, text))
 }
 
+fn rollback_refused(state: &State) -> Option<Verdict> {
+    state.rollback.as_ref()?.refusal()
+}
+
+/// Versions that `rebootctl rollback` has removed, and that the archive still offers.
+fn rolled_back(state: &State) -> Option<Verdict> {
+    Some(Verdict::new(Word::RolledBack, describe_kept_back(state, &Code::RolledBack)?))
+}
+
 fn says_why(verdict: &Verdict, state: &State) -> bool {
     state.refused.as_ref().is_some_and(|refused| verdict.text.contains(&refused.why))
 }
@@ -500,6 +519,7 @@ fn retrying(state: &State) -> Option<Verdict> {
 
 fn what(job: &Job) -> String {
     match &job.plan {
+        Some(_) if job.rollback => format!("the {}", job.reason),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
         None if job.command.is_some() => format!("a command ({})", job.reason),
         None => format!("a reboot ({})", job.reason),

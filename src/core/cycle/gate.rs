@@ -2,6 +2,7 @@
 
 use super::{
     policy::Policy,
+    rollback::RollbackRequest,
     state::{Job, State},
     verdict::{Verdict, Word},
 };
@@ -19,6 +20,17 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
         let (reason, command) = (command.reason.clone(), Some(command.caller.clone()));
         return Some(Job { reason, command, now: true, ..Job::default() });
     }
+    let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
+    if let Some(rollback) = pending_rollback(state).filter(|_| !rehearsal) {
+        return Some(Job {
+            plan: Some(rollback.plan.clone()),
+            reason: rollback.reason.clone(),
+            always_reboot: state.request.is_some(),
+            now: rollback.now || state.request.as_ref().is_some_and(|request| request.now),
+            rollback: true,
+            ..Job::default()
+        });
+    }
     let plan = state
         .staged
         .as_ref()
@@ -29,7 +41,6 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     let repairs = state.repairs.are_due();
     // A boot that installs begins with packages that are whole; other updates finish them first.
     let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
-    let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
     let plan = plan.filter(|_| !rehearsal);
     if state.request.is_none() && plan.is_none() && pending.is_none() && !repairs {
         return None;
@@ -60,10 +71,17 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     })
 }
 
+/// The requested rollback, unless it was refused.
+#[must_use]
+pub fn pending_rollback(state: &State) -> Option<&RollbackRequest> {
+    state.rollback.as_ref().filter(|request| request.is_pending())
+}
+
 /// What may cure a node on which `failed` has failed: the job of another plan.
 #[must_use]
 pub fn cure(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
-    wanted(state, policy).filter(|next| next.plan.is_some() && next.plan != failed.plan)
+    wanted(state, policy)
+        .filter(|next| next.plan.is_some() && next.plan != failed.plan && !next.rollback)
 }
 
 /// Is this machine's lock known to have no halt any more?

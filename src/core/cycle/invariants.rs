@@ -207,11 +207,12 @@ pub fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -
     Ok(())
 }
 
-/// A plan denied on this node is never ordered again.
+/// A plan that is denied on this node, or is being rolled back on request, is never ordered again.
 pub fn denied_is_never_applied(step: &Step, before: &State) -> Check {
+    let rolls_back = step.state.phase.held().is_some_and(|job| job.rollback);
     for (_, effect) in &step.effects {
         if let Effect::Apply(plan) | Effect::ApplyAtBoot { plan, .. } = effect
-            && before.denied.contains_key(plan)
+            && (rolls_back || before.denied.contains_key(plan))
         {
             return broken("a denied plan is never applied", plan.short());
         }
@@ -219,14 +220,17 @@ pub fn denied_is_never_applied(step: &Step, before: &State) -> Check {
     Ok(())
 }
 
-/// Only what failed is undone, once, and whoever was rolled back has halted the group.
+/// A plan is rolled back only if it failed or an administrator requests it, and only once. A node whose plan
+/// failed has halted the group.
 pub fn only_what_failed_is_undone(step: &Step) -> Check {
     let promise = "only what failed is undone";
     let undo = step.effects.iter().find_map(|(_, effect)| match effect {
         Effect::Undo(plan) => Some(plan),
         _ => None,
     });
-    if let Some(plan) = undo.filter(|plan| !step.state.denied.contains_key(plan)) {
+    let requested = gate::pending_rollback(&step.state).map(|request| &request.plan);
+    let may_undo = |plan| step.state.denied.contains_key(plan) || requested == Some(plan);
+    if let Some(plan) = undo.filter(|plan| !may_undo(*plan)) {
         return broken(promise, format!("{} has not failed", plan.short()));
     }
     let again = step.state.phase.held().is_some_and(|job| job.undone.is_some());

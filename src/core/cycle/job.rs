@@ -30,8 +30,8 @@ pub struct Job {
     /// The names of what was missing when the plan failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// Only packages are to blame that are left out from now on: nobody else is to be stopped for them, if
-    /// the machine is as before.
+    /// The group is halted only if the rollback fails: either packages are to blame that are left out from
+    /// now on, or an administrator has requested the rollback.
     #[serde(default, skip_serializing_if = "is_false")]
     pub alone: bool,
     /// Somebody takes the machine as it is.
@@ -43,6 +43,9 @@ pub struct Job {
     /// The cycle is for this caller's command; nothing is installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Caller>,
+    /// The plan is installed and confirmed, and an administrator has requested its rollback.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub rollback: bool,
     /// The failed cycle that this one may cure. The machine has been out of service since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cures: Option<Box<Failure>>,
@@ -99,7 +102,7 @@ pub struct Undone {
 pub enum Ended {
     /// Applied, rebooted if needed, healthy.
     Done,
-    /// The plan failed and was undone: healthy on what the node had before.
+    /// The plan was rolled back: healthy on what the node had before.
     RolledBack,
     /// Given back before anything was changed.
     GaveBack,

@@ -15,6 +15,7 @@ pub mod patience;
 pub mod policy;
 pub mod progress;
 pub mod resume;
+pub mod rollback;
 pub mod state;
 pub mod step;
 pub mod verdict;

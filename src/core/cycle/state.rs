@@ -13,6 +13,7 @@ use super::{
     identity::Identity,
     job::is_false,
     patience::Patience,
+    rollback::RollbackRequest,
     verdict::Verdict,
 };
 use crate::core::{
@@ -83,6 +84,9 @@ pub struct State {
     /// An admin's command that waits for its turn or runs, while its caller is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Command>,
+    /// A requested rollback of the last confirmed update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackRequest>,
     /// The machine held no slot when it last went down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
@@ -429,6 +433,7 @@ impl State {
             request: None,
             at_once: None,
             command: None,
+            rollback: None,
             outage: None,
             denied: BTreeMap::new(),
             hold_off: None,

@@ -55,6 +55,8 @@ words! {
     StageFailed = "stage-failed", Later;
     Metered = "metered", Later;
     Denied = "denied", Now;
+    RolledBack = "rolled-back", None;
+    RollbackRefused = "rollback-refused", Soon;
     UpdateWaits = "update-waits", Soon;
     SecurityWaits = "security-waits", Soon;
     CheckSlow = "check-slow", Soon;

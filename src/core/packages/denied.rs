@@ -30,7 +30,10 @@ pub struct Denials {
     /// Packages in versions that could not be installed.
     #[serde(default)]
     pub packages: BTreeSet<String>,
-    /// Those that it has: to allow one of them changes nothing.
+    /// Those of `packages` that an administrator has rolled back, by their update.
+    #[serde(default)]
+    pub rollbacks: BTreeMap<PlanId, BTreeSet<String>>,
+    /// The releases of the distribution that this machine has: to allow one of them changes nothing.
     #[serde(default)]
     pub own: BTreeSet<String>,
 }
@@ -58,7 +61,7 @@ pub struct Lift {
 impl Denials {
     /// What an admin means by a name: a version, the first digits of a plan or of an image, or the name that
     /// an image was pulled by. A release is lifted with its plans, and a plan with its release: either alone
-    /// would still keep the node. `plans`: those the agent denies.
+    /// would still keep the node. A rolled-back plan stands for its packages. `plans`: those the agent denies.
     ///
     /// # Errors
     /// A sentence, when nothing denied is called so, or several plans are.
@@ -67,6 +70,7 @@ impl Denials {
         let meant: BTreeSet<&PlanId> = plans
             .iter()
             .chain(of_releases)
+            .chain(self.rollbacks.keys())
             .filter(|plan| name.len() >= LEAST_OF_A_PLAN && plan.as_str().starts_with(name))
             .collect();
         if meant.len() > 1 {
@@ -77,13 +81,15 @@ impl Denials {
             version.to_string() == name || failed.iter().any(|plan| meant.contains(plan))
         };
         let releases: BTreeMap<_, _> = self.releases.iter().filter(is_meant).collect();
-        let of_them = releases.values().copied().flatten();
+        let meant: BTreeSet<&PlanId> = releases.values().copied().flatten().chain(meant).collect();
+        let rolled_back = meant.iter().filter_map(|plan| self.rollbacks.get(*plan)).flatten();
+        let named = self.packages.iter().filter(|package| *package == name);
         let lift = Lift {
-            plans: of_them.chain(meant).filter(|plan| plans.contains(*plan)).cloned().collect(),
+            plans: meant.iter().copied().filter(|plan| plans.contains(*plan)).cloned().collect(),
             releases: releases.keys().copied().cloned().collect(),
             images: self.images.iter().filter(|image| is_called(image, name)).cloned().collect(),
             upgrades: self.upgrades.union(&self.own).filter(|own| *own == name).cloned().collect(),
-            packages: self.packages.iter().filter(|package| *package == name).cloned().collect(),
+            packages: named.chain(rolled_back).cloned().collect(),
             by: String::new(),
         };
         if lift == Lift::default() { Err(self.not_denied(plans, name)) } else { Ok(lift) }
@@ -165,7 +171,8 @@ mod tests {
         let plans = [plan("aaaaaa1"), plan("aaaaaa2"), plan("bbbbbb")].into();
         let (upgrades, own) = (["trixie".to_owned()].into(), ["bookworm".to_owned()].into());
         let packages = ["lab-app".to_owned()].into();
-        (Denials { releases: releases.into(), images, upgrades, packages, own }, plans)
+        let rollbacks = [(plan("dddddd"), ["lab-app".to_owned()].into())].into();
+        (Denials { releases: releases.into(), images, upgrades, packages, rollbacks, own }, plans)
     }
 
     fn lifted(name: &str) -> Vec<String> {
@@ -201,6 +208,7 @@ mod tests {
         assert_eq!(lifted("trixie"), ["the upgrade to trixie"]);
         assert_eq!(lifted("bookworm"), ["the upgrade to bookworm"]);
         assert_eq!(lifted("lab-app"), ["package lab-app"]);
+        assert_eq!(lifted("dddddd"), ["package lab-app"]);
     }
 
     #[test]

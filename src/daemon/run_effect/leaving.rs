@@ -25,7 +25,10 @@ use crate::{
         packages::plan::PlanId,
         workloads::health::{Awaited, Evidence},
     },
-    daemon::calls::{QUICK, parse, said, within},
+    daemon::{
+        calls::{QUICK, parse, said, within},
+        rollback,
+    },
     dbus::{
         error::is_unknown_method,
         executor::{ExecutorProxy, RebootReport},
@@ -126,11 +129,18 @@ async fn find_blockers(
     Ok(Outcome::Probed { inhibitors, quorum, blockers })
 }
 
-/// Whether the executor would refuse a plan, or else a reboot: better known before the node is drained for it.
+/// Whether the executor would refuse a plan, its rollback, or else a reboot: better known before the node is drained for it.
 async fn refusal(context: &Context, job: &Job) -> Blocker {
-    let kind = if job.plan.is_some() { Kind::Plan } else { Kind::Trial };
+    let kind = match job {
+        Job { rollback: true, .. } => Kind::Rollback,
+        Job { plan: Some(_), .. } => Kind::Plan,
+        Job { .. } => Kind::Trial,
+    };
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let said = async {
+        if job.rollback {
+            return Ok(rollback::refusal(&rollback::preview(&context.bus).await?, plan));
+        }
         let executor = context.executor().await?;
         parse::<Option<String>>(&within(QUICK, executor.against(plan)).await?)
     };

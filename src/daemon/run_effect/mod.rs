@@ -369,10 +369,14 @@ fn applied(answer: zbus::Result<String>) -> Answer {
 /// No deadline either.
 async fn undo(context: Context, plan: PlanId) -> Answer {
     let executor = context.executor().await?;
-    if let Some(awaited) = leaving::awaited(&executor).await? {
+    // Before a requested rollback, the preflight has waited for services that are starting.
+    let answer = if context.cycle.rollback {
+        context.watched(&executor, &plan, executor.roll_back(plan.as_str())).await
+    } else if let Some(awaited) = leaving::awaited(&executor).await? {
         return Ok(awaited);
-    }
-    let answer = context.watched(&executor, &plan, executor.undo(plan.as_str())).await;
+    } else {
+        context.watched(&executor, &plan, executor.undo(plan.as_str())).await
+    };
     let report: UndoReport = parse(&answer.map_err(|error| said(&error))?)?;
     Ok(match report {
         UndoReport::Undone => Outcome::Undone,

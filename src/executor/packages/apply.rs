@@ -63,7 +63,7 @@ pub fn against(
         return follows.map_or(Ok(None), |places| channel::against(places, layout, id, now));
     }
     let short = id.short();
-    if !layout.plan(id).exists() {
+    if !plans::exists(layout, id) {
         return Ok(Some(format!("plan {short} is not staged: a newer plan may have replaced it")));
     }
     Ok(Some(format!(

@@ -2,10 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use super::follower;
+use super::{follower, rollback};
 use crate::{
     adapters::{
-        forgets,
+        clock, forgets,
         layout::Layout,
         package_manager,
         packages::{PackageError, Resolved, Wanted, plans},
@@ -38,6 +38,9 @@ pub async fn check(
 ) -> Result<CheckReport, PackageError> {
     if let Some(why) = forgets::sentence(layout) {
         return Err(PackageError::Forgets(why));
+    }
+    if let Err(error) = rollback::expire(layout, rules.packages.keep_rollback, clock::wall()) {
+        tracing::warn!("an expired rollback cannot be deleted: {}", chain(&error));
     }
     let by_image = match &mut following {
         Some(following) => of_image(layout, following),

@@ -32,8 +32,9 @@ pub fn denied(context: &Context) -> Result<Denials, WorkloadError> {
     let memory = upgrade::recall(&context.layout)?.unwrap_or_default();
     let upgrades = memory.upgrade().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
     let (images, own) = (recreate::journal::read(context)?.denied, memory.releases().clone());
-    let packages = faulty::recall(&context.layout)?.names().cloned().collect();
-    Ok(Denials { releases, images, upgrades, packages, own })
+    let faulty = faulty::recall(&context.layout)?;
+    let (packages, rollbacks) = (faulty.names().cloned().collect(), faulty.rollbacks());
+    Ok(Denials { releases, images, upgrades, packages, rollbacks, own })
 }
 
 /// Forgets that releases, systems and images of containers failed, and that the distribution was being

@@ -8,6 +8,7 @@ pub mod describe;
 mod follower;
 pub mod old_kernels;
 pub mod repair;
+pub mod rollback;
 pub mod run;
 pub mod stage;
 pub mod undo;

@@ -190,7 +190,9 @@ impl World {
             (Spoil::Refused, Effect::Apply(plan), None) if !unit && !installed(plan) => {
                 Outcome::ApplyRefused(text())
             }
-            (Spoil::Refused, Effect::Undo(_), None) if !machine.busy() && !machine.rolled_back => {
+            (Spoil::Refused, Effect::Undo(_), None)
+                if !machine.busy() && !machine.rolled_back && !machine.undo_failed =>
+            {
                 Outcome::UndoImpossible(text())
             }
             (Spoil::Refused, Effect::Reboot(_), None) => Outcome::RebootRefused(text()),

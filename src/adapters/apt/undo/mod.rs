@@ -5,13 +5,14 @@
 //! not run yet must not convert data for a version that is about to go.
 
 mod obstacle;
+mod preview;
 mod ready;
 mod rounds;
 mod running;
 
 use std::time::Duration;
 
-pub use self::ready::Ready;
+pub use self::{preview::preview, ready::Ready};
 use super::{
     AptError, apt_get, faults,
     installed::{self, Installed},
@@ -61,7 +62,7 @@ pub async fn prepare(
     }
     repository::build(layout, &earlier).await?;
     let stays = running::find(layout, &plan, &back).await?;
-    let ready = Ready { plan, back, earlier, stays, log, _lock: lock };
+    let ready = Ready { plan, back, earlier, stays, log, _lock: Some(lock) };
     Ok(match obstacle::find(layout, &ready).await? {
         None => Ok(ready),
         Some(why) => Err(why),

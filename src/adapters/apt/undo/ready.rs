@@ -26,7 +26,8 @@ pub struct Ready {
     /// New packages that stay, by name.
     pub(super) stays: BTreeSet<String>,
     pub(super) log: Log,
-    pub(super) _lock: DailyLock,
+    /// `None` in a preview.
+    pub(super) _lock: Option<DailyLock>,
 }
 
 /// A package that the plan has newly installed, as dpkg has it.

@@ -77,7 +77,8 @@ fn supply(old: &State, new: &State) -> Option<News> {
 }
 
 fn cycle(old: &Phase, new: &Phase) -> Option<News> {
-    let of_plan = |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some());
+    let of_plan =
+        |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some() && !job.rollback);
     if old.word() == new.word() || !of_plan(old) {
         return None;
     }

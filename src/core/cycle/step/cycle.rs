@@ -39,7 +39,7 @@ impl Machine<'_> {
             Phase::Confirming { job } => self.confirmed(job, outcome),
             Phase::Returning { job, ended } => self.undrained(job, ended, outcome),
             Phase::Releasing { job, ended } => self.released(&job, ended, outcome),
-            Phase::Undoing { orders, .. } => self.undo_answered(orders, outcome),
+            Phase::Undoing { job, orders, .. } => self.undo_answered(job, orders, outcome),
             Phase::Failed { job, cause, .. } => self.failed_answered(job, cause, outcome),
         }
     }
@@ -123,6 +123,7 @@ impl Machine<'_> {
     fn recorded(&mut self, job: Job, outcome: Outcome) {
         match outcome {
             Outcome::Recorded if job.command.is_some() => self.go(Phase::Running { job }),
+            Outcome::Recorded if job.rollback => self.begin_rollback(job),
             Outcome::Recorded if job.at_boot => self.boot_to_apply(job),
             Outcome::Recorded if job.plan.is_some() => self.go(Phase::Applying { job, orders: 0 }),
             Outcome::Recorded => self.go(Phase::Deciding { job }),
@@ -167,6 +168,9 @@ impl Machine<'_> {
     /// somebody fixes it: the longer that lasts, the more rarely it is staged again.
     fn drop_refused(&mut self, job: &Job, outcome: &Outcome) {
         let Outcome::Probed { blockers, .. } = outcome else { return };
+        if let Some(why) = blocker::rollback_refusal(blockers) {
+            return self.refuse_rollback(job, why);
+        }
         let Some(why) = blockers.iter().find_map(Blocker::refuses_plan) else { return };
         self.refused(job, &why);
         self.forget_stage();
@@ -178,7 +182,7 @@ impl Machine<'_> {
 
     /// Remembers that an update waits, since when and why: its stage may go, and with it what is wanted.
     fn refused(&mut self, job: &Job, why: &str) {
-        let Some(plan) = &job.plan else { return };
+        let Some(plan) = job.plan.as_ref().filter(|_| !job.rollback) else { return };
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
@@ -254,13 +258,18 @@ impl Machine<'_> {
             && cause != Cause::Reboot
     }
 
-    fn undo_answered(&mut self, orders: u32, outcome: Outcome) {
+    fn undo_answered(&mut self, job: Job, orders: u32, outcome: Outcome) {
         match outcome {
             Outcome::Undone => {
                 self.state.reboots.updated();
                 if let Some((job, ..)) = self.after_undo(true) {
                     self.go(Phase::Deciding { job });
                 }
+            }
+            // Only the first order proves that the machine is unchanged, and has not rebooted.
+            Outcome::UndoImpossible(why) if job.rollback && orders <= 1 => {
+                self.refuse_rollback(&job, why);
+                self.go(Phase::Returning { job, ended: Ended::GaveBack });
             }
             Outcome::UndoImpossible(why) => {
                 self.not_undone(&format!("no rollback is possible: {why}"));
@@ -278,10 +287,13 @@ impl Machine<'_> {
     }
 
     /// The job with what became of it, what had failed, and whether the group is halted.
-    fn after_undo(&self, complete: bool) -> Option<(Job, Cause, String, bool)> {
+    fn after_undo(&mut self, complete: bool) -> Option<(Job, Cause, String, bool)> {
         let Phase::Undoing { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
             return None;
         };
+        if job.rollback {
+            self.state.rollback = None;
+        }
         // The reboot that was asked for may have been made already.
         job.always_reboot &= self.state.request.is_some();
         let halted = halted && (complete || !job.alone);
@@ -353,7 +365,11 @@ impl Machine<'_> {
             self.state.staged = None;
         }
         self.state.supply.offered = None;
-        if job.alone {
+        if job.plan.is_some() {
+            // The refusal was about an earlier update.
+            self.state.rollback.take_if(|request| !request.is_pending());
+        }
+        if job.alone && !job.rollback {
             // The rest of it is there to be installed.
             self.forget_stage();
         }
@@ -377,6 +393,7 @@ impl Machine<'_> {
         self.state.request = None;
         self.state.at_once = None;
         self.state.command = None;
+        self.state.rollback = None;
     }
 
     /// Ends a cycle that has drained the node and changed nothing.
@@ -401,11 +418,12 @@ impl Machine<'_> {
         // The reboot that did not come may still come, and install it.
         job.at_boot &= cause == Cause::Reboot;
         job.cures = None;
-        let (reason, halted) = match &job.undone {
+        let (reason, halted) = match &mut job.undone {
             None => (reason, false),
             Some(undone) => {
-                let halted = undone.halted && !job.alone;
-                (format!("{}; rolled back, and then: {reason}", undone.reason), halted)
+                // Stored in the job, so that the halt is still due after a reboot.
+                undone.halted &= !job.alone;
+                (format!("{}; rolled back, and then: {reason}", undone.reason), undone.halted)
             }
         };
         self.deny(&job, &reason);
@@ -414,7 +432,8 @@ impl Machine<'_> {
     }
 
     pub(super) fn deny(&mut self, job: &Job, reason: &str) {
-        if let Some(plan) = &job.plan {
+        // After a requested rollback, the executor denies the versions.
+        if let Some(plan) = job.plan.as_ref().filter(|_| !job.rollback) {
             self.state.refused = None;
             let denied = Denied { reason: reason.to_owned(), at: self.now.wall };
             self.state.denied.insert(plan.clone(), denied);

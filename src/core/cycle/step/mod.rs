@@ -6,6 +6,7 @@ mod cycle;
 mod duty;
 pub(crate) mod failure;
 mod reboot;
+mod rollback;
 mod supply;
 mod verify;
 
@@ -111,6 +112,7 @@ impl<'a> Machine<'a> {
             Event::Allow(plan) => {
                 self.state.denied.remove(&plan);
             }
+            Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept(accepted),
             Event::Command(news) => self.take_command(news),
             Event::Packages(seen) => self.take_packages(&seen),
@@ -136,6 +138,9 @@ impl<'a> Machine<'a> {
             Ask::Apply if self.state.phase.held().is_some() => {
                 self.ignore("a cycle is under way: `rebootctl explain` says where it is");
             }
+            Ask::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore(
+                "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
+            ),
             Ask::Apply if gate::wanted(&self.state, self.policy).is_none() => self.ignore(
                 "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates",
             ),

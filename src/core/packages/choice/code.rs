@@ -38,6 +38,8 @@ pub enum Code {
     Release,
     /// It would remove another package.
     Removes,
+    /// An administrator has rolled it back on this machine.
+    RolledBack,
     /// There is no room for it on the disk.
     Space,
     /// What it depends on is not available.
@@ -70,6 +72,7 @@ impl Code {
             Self::Refused => "refused",
             Self::Release => "release",
             Self::Removes | Self::Removed => "removes",
+            Self::RolledBack => "rolled-back",
             Self::Space => "space",
             Self::Unmet => "unmet",
             Self::Other(word) => word,
@@ -110,7 +113,7 @@ mod tests {
     #[test]
     fn a_stored_word_is_read_and_written_unchanged() {
         let words = "canary denied downgrade failed held needs new new-release not-allowed \
-                     origin phased pinned refused release removes space unmet moon-phase";
+                     origin phased pinned refused release removes rolled-back space unmet moon-phase";
         for word in words.split(' ') {
             let code: Code = from_value(json!(word)).unwrap();
             assert_eq!(matches!(code, Code::Other(_)), word == "moon-phase");

@@ -1,10 +1,13 @@
-//! Versions whose own installation has failed on this machine: they are left out, and nothing else is.
+//! Versions whose own installation has failed on this machine, or that an administrator has rolled back: they
+//! are left out, and nothing else is.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{candidate::Candidate, code::Code, objection::Objection};
-use crate::core::packages::plan::Plan;
+use crate::core::packages::plan::{PackageChange, Plan, PlanId};
 
 /// Newest format of [`Memory`] known here.
 pub const SCHEMA: u32 = 1;
@@ -22,6 +25,9 @@ pub struct Faulty {
     pub why: String,
     /// When.
     pub at: Timestamp,
+    /// The update that an administrator has rolled back, if that is the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_of: Option<PlanId>,
 }
 
 /// All of them.
@@ -44,17 +50,50 @@ impl Memory {
     pub fn with(mut self, plan: &Plan, blamed: &[(String, String)], at: Timestamp) -> Self {
         for (name, why) in blamed {
             for package in plan.packages.iter().filter(|package| package.name == *name) {
-                self.packages.retain(|old| (&old.name, &old.arch) != (name, &package.arch));
-                self.packages.push(Faulty {
-                    name: name.clone(),
-                    arch: package.arch.clone(),
-                    version: package.to.clone(),
-                    why: why.clone(),
-                    at,
-                });
+                self.add(package, why, at, None);
             }
         }
         self
+    }
+
+    /// With the versions that `plan` has upgraded to. Its new packages are not denied: a newer version of another
+    /// package may need them.
+    #[must_use]
+    pub fn with_rollback(mut self, plan: &Plan, at: Timestamp) -> Self {
+        for package in plan.packages.iter().filter(|package| package.from.is_some()) {
+            self.add(package, "an administrator has rolled it back", at, Some(&plan.id));
+        }
+        self
+    }
+
+    fn add(
+        &mut self,
+        package: &PackageChange,
+        why: &str,
+        at: Timestamp,
+        rollback_of: Option<&PlanId>,
+    ) {
+        self.packages.retain(|old| (&old.name, &old.arch) != (&package.name, &package.arch));
+        self.packages.push(Faulty {
+            name: package.name.clone(),
+            arch: package.arch.clone(),
+            version: package.to.clone(),
+            why: why.to_owned(),
+            at,
+            rollback_of: rollback_of.cloned(),
+        });
+    }
+
+    /// The names of the rolled-back packages, by their update.
+    #[must_use]
+    pub fn rollbacks(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
+        let mut rollbacks = BTreeMap::<_, BTreeSet<_>>::new();
+        for Faulty { name, rollback_of, .. } in &self.packages {
+            if let Some(plan) = rollback_of {
+                rollbacks.entry(plan.clone()).or_default().insert(name.clone());
+            }
+        }
+        rollbacks
     }
 
     /// Without these: somebody lets them be tried again.
@@ -88,7 +127,12 @@ impl Memory {
             (faulty.name.as_str(), faulty.arch.as_str(), faulty.version.as_str())
                 == (candidate.name, candidate.arch, candidate.version)
         })?;
-        let Faulty { name, why, .. } = faulty;
+        let Faulty { name, why, rollback_of, .. } = faulty;
+        if let Some(plan) = rollback_of {
+            let text =
+                format!("{why} (`rebootctl allow {}` allows that update again)", plan.short());
+            return Some(Objection::new(Code::RolledBack, text));
+        }
         let text = format!(
             "it could not be installed here: {why} (`rebootctl allow {name}` has it tried again)"
         );

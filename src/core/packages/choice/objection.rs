@@ -48,6 +48,8 @@ impl KeptBack {
     #[must_use]
     pub fn leaves_a_hole(&self) -> bool {
         let code = &self.why.code;
-        self.security && (code.is_about_others() || matches!(code, Code::Held | Code::Pinned))
+        self.security
+            && (code.is_about_others()
+                || matches!(code, Code::Held | Code::Pinned | Code::RolledBack))
     }
 }

@@ -10,7 +10,7 @@ use crate::{
         cycle::{hook::Point, state::Cause},
         packages::plan::PlanId,
     },
-    dbus::executor::Cycle,
+    dbus::{executor::Cycle, rollback::Change},
     executor::{context::Context, error::WorkloadError},
     observe::logging::chain,
 };
@@ -39,6 +39,7 @@ struct Fields<'a> {
     reason: &'a str,
     reboot_expected: bool,
     plan: Option<&'a str>,
+    rollback: bool,
     image: Option<&'a str>,
     packages: Option<Vec<Package>>,
     cause: Option<Cause>,
@@ -64,6 +65,11 @@ impl Document {
         let asks =
             image.is_some() || plan.as_ref().is_some_and(|plan| !plan.reboot_expected().is_empty());
         let packages = plan.map(|plan| {
+            if cycle.rollback {
+                let installed =
+                    |Change { name, arch, from, to }| Some(Package { name, arch, from, to: to? });
+                return Change::reversing(&plan).into_iter().filter_map(installed).collect();
+            }
             let one = |p: crate::core::packages::plan::PackageChange| Package {
                 name: p.name,
                 arch: p.arch,
@@ -84,6 +90,7 @@ impl Document {
             reason: &cycle.reason,
             reboot_expected: cycle.reboots || cycle.plan.is_none() || asks,
             plan: cycle.plan.as_ref().map(PlanId::as_str),
+            rollback: cycle.rollback,
             image: image.as_ref().map(|image| image.version.as_str()),
             packages,
             cause: cycle.cause,
@@ -127,6 +134,7 @@ mod tests {
             reason: "",
             reboot_expected: false,
             plan: None,
+            rollback: false,
             image: None,
             packages: None,
             cause: Some(Cause::Health),

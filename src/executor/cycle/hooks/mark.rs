@@ -92,6 +92,7 @@ mod tests {
 
     fn failing(words: &str) -> Cycle {
         Cycle {
+            rollback: false,
             phase: "failed".to_owned(),
             plan: None,
             reason: String::new(),

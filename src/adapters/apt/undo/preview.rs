@@ -1,0 +1,53 @@
+//! Simulates the rollback of a confirmed plan. It takes no lock, and writes only to the plan's directory.
+
+use super::{Ready, obstacle, running};
+use crate::{
+    adapters::{
+        apt::{
+            AptError, installed, plans, repair,
+            repository::{self, Repository},
+        },
+        layout::Layout,
+        packages::{Leftovers, log::Log},
+    },
+    core::packages::plan::Plan,
+    observe::logging::chain,
+};
+
+/// What the rollback would leave in place, or why it is impossible.
+pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, String>, AptError> {
+    let Some(back) = plans::way_back(layout, &plan.id)?.filter(|back| back.is_of(plan)) else {
+        return Ok(Err("the saved packages are gone".to_owned()));
+    };
+    let missing = back.missing();
+    if !missing.is_empty() {
+        return Ok(Err(format!("not every package could be saved: {}", missing.join("; "))));
+    }
+    if let Some(why) = changed_packages(layout, plan).await? {
+        return Ok(Err(why));
+    }
+    let earlier = Repository::back(layout, &plan.id, back.changes());
+    if let Err(error) = repository::verify(&earlier).await {
+        return Ok(Err(format!("the saved packages are unusable: {}", chain(&error))));
+    }
+    repository::build(layout, &earlier).await?;
+    let stays = running::find(layout, plan, &back).await?;
+    let log = Log::open(layout.back(&plan.id).join("preview.log"))?;
+    let ready = Ready { plan: plan.clone(), back, earlier, stays, log, _lock: None };
+    if let Some(why) = obstacle::find(layout, &ready).await? {
+        return Ok(Err(why));
+    }
+    let packages = ready.stays.into_iter().collect();
+    Ok(Ok(Leftovers { packages, changed_since: Vec::new() }))
+}
+
+/// How dpkg's database differs from what the plan has left.
+async fn changed_packages(layout: &Layout, plan: &Plan) -> Result<Option<String>, AptError> {
+    let changed = installed::lacks(plan, &installed::query(layout).await?);
+    if !changed.is_empty() {
+        return Ok(Some(format!("packages have changed since the update: {}", changed.join("; "))));
+    }
+    // apt cannot simulate anything in that state.
+    let why = "dpkg has unfinished work: repair what `dpkg --audit` lists";
+    Ok(repair::is_needed(layout).await?.then(|| why.to_owned()))
+}

@@ -1,0 +1,146 @@
+//! `PreviewRollback` and `RollBack`: the rollback of the last confirmed update, on an administrator's request.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{run::Run, undo};
+use crate::{
+    adapters::{
+        clock,
+        layout::Layout,
+        package_manager,
+        packages::{Leftovers, PackageError, PackageManager, faulty, plans},
+    },
+    core::packages::plan::{PackageChange, Plan},
+    dbus::{
+        error::Error,
+        executor::UndoReport,
+        rollback::{Change, RollbackPreview},
+    },
+    executor::{
+        answer::{done, packages},
+        channel,
+        context::Context,
+        reboot::stale,
+    },
+    observe::logging::chain,
+};
+
+/// The first version whose agent can resume a requested rollback. An older one would install the plan again.
+const FIRST_VERSION: &str = "0.2.0";
+
+/// Deletes the kept rollback if it is older than `keep`, which is `packages.keep_rollback`.
+pub fn expire(layout: &Layout, keep: Duration, now: Timestamp) -> Result<(), PackageError> {
+    let Some(id) = plans::kept(layout)? else { return Ok(()) };
+    let confirmed = plans::confirmed_at(layout, &id).ok().flatten();
+    if keep.is_zero() || confirmed.is_none_or(|at| expiry(at, keep) <= now) {
+        plans::discard_kept(layout, "packages.keep_rollback has passed")?;
+    }
+    Ok(())
+}
+
+fn expiry(confirmed: Timestamp, keep: Duration) -> Timestamp {
+    confirmed.checked_add(keep).unwrap_or(Timestamp::MAX)
+}
+
+/// What a rollback would change, or why it is impossible. Changes nothing on the system.
+pub async fn preview(
+    layout: &Layout,
+    keep: Duration,
+    now: Timestamp,
+) -> Result<RollbackPreview, PackageError> {
+    let id = plans::kept(layout)?.filter(|_| !keep.is_zero());
+    let Some(id) = id else {
+        let refused = Some(why_nothing_is_kept(layout, keep)?);
+        return Ok(RollbackPreview { refused, ..RollbackPreview::default() });
+    };
+    let (plan, manager) = (plans::load(layout, &id)?, package_manager::of(layout)?);
+    let confirmed = plans::confirmed_at(layout, &id)?;
+    let until = confirmed.map(|at| expiry(at, keep));
+    let simulated = if until.is_none_or(|until| until <= now) {
+        Err("the update is older than packages.keep_rollback".to_owned())
+    } else if let Some(why) = too_old_agent(manager.as_ref(), &plan) {
+        Err(why)
+    } else {
+        manager.preview_rollback(&plan).await?
+    };
+    let refused = simulated.as_ref().err().cloned();
+    let Leftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
+    let mut changes = Change::reversing(&plan);
+    changes.retain(|change| !staying.contains(&change.name));
+    let changes_package = |name: &&str| changes.iter().any(|change| change.name == *name);
+    let reboot_expected = plan.reboot_expected().into_iter().filter(changes_package);
+    Ok(RollbackPreview {
+        reboot_expected: reboot_expected.map(str::to_owned).collect(),
+        plan: Some(id),
+        confirmed,
+        until,
+        packages: changes,
+        staying,
+        changed_since,
+        refused,
+    })
+}
+
+fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, PackageError> {
+    let why = if !plans::systems(layout)?.is_empty() {
+        "no update of packages is kept, and this command does not roll back images: `rebootctl slots` shows the \
+         systems, and `rebootctl slots leave` returns to the machine's own"
+    } else if keep.is_zero() {
+        "packages.keep_rollback is 0, so no update is kept for a rollback"
+    } else {
+        "no update is kept for a rollback: only the last successful one is, until packages.keep_rollback has \
+         passed or the next update needs the space"
+    };
+    Ok(why.to_owned())
+}
+
+/// Why the lockkeeper that the rollback would install could not finish the cycle.
+fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
+    let is_own = |package: &&PackageChange| package.name == env!("CARGO_PKG_NAME");
+    let earlier = plan.packages.iter().find(is_own)?.from.as_ref()?;
+    manager.is_newer(FIRST_VERSION, earlier).then(|| {
+        format!(
+            "the update included lockkeeper, whose earlier version {earlier} could not finish the rollback: \
+             downgrade the other packages by hand"
+        )
+    })
+}
+
+/// Denies the plan's versions, rolls it back, and waits for the end. Idempotent.
+pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoReport, Error> {
+    let Run { layout, id, .. } = *run;
+    let denied_before = packages(faulty::recall(layout))?;
+    let begun = packages(plans::is_gone_back_from(layout, id))?;
+    if !begun
+        && let Err(reason) = deny_if_possible(run).await.unwrap_or_else(|error| Err(chain(&error)))
+    {
+        return Ok(UndoReport::Impossible { reason });
+    }
+    let report = done(undo::undo(run).await)?;
+    if matches!(report, UndoReport::Impossible { .. }) {
+        packages(faulty::remember(layout, &denied_before))?;
+    } else {
+        // The packages have changed, so an error here must not fail the rollback. `done` logs it.
+        let _ = done(channel::deny(&context.channel, layout, id));
+        let _ = done(stale::forget(context));
+    }
+    Ok(report)
+}
+
+/// Denies the versions before anything changes, unless the packages have changed during the drain.
+async fn deny_if_possible(run: &Run<'_>) -> Result<Result<(), String>, PackageError> {
+    let Run { layout, id, .. } = *run;
+    if plans::kept(layout)?.as_ref() != Some(id) {
+        return Ok(Err(format!("update {} is no longer kept for a rollback", id.short())));
+    }
+    let (plan, manager) = (plans::load(layout, id)?, package_manager::of(layout)?);
+    if let Some(why) = too_old_agent(manager.as_ref(), &plan) {
+        return Ok(Err(why));
+    }
+    if let Err(why) = manager.preview_rollback(&plan).await? {
+        return Ok(Err(why));
+    }
+    faulty::remember(layout, &faulty::recall(layout)?.with_rollback(&plan, clock::wall())).map(Ok)
+}

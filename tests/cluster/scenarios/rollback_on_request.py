@@ -1,0 +1,90 @@
+"""`rebootctl rollback` shows what it would change, and rolls a successful update back through the ordinary cycle,
+without halting the group. The versions stay out when another update arrives, and a canary withdraws them, until
+`allow`. If a package that was installed since needs them, it refuses, and nothing is drained.
+"""
+
+import json
+
+from lab import machine_state
+from lab.fleet import Lab, on
+from lab.node import Node
+from lab.repo import Kind
+from lab.wait import until
+
+PACKAGES = {"lab-app": Kind.SERVICE, "lab-kernel": Kind.REBOOT}
+OTHER = {"lab-tool": Kind.PLAIN}
+DRAINS = "/var/lib/drains"
+
+
+def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
+    node = lab.single(PACKAGES | OTHER)
+    node.write("/etc/lockkeeper/hooks.d/pre-apply/record", f"#!/bin/sh\ncat > {DRAINS}\n", 0o755)
+    lab.configure(node, canary="publish = true")
+    assert_refused(node, "no update is kept")
+
+    before = machine_state.capture(node)
+    lab.offer("2.0", PACKAGES)
+    lab.wait_updated([node], "2.0", PACKAGES)
+    plan = preview(node)
+    roll_back(lab, node)
+    before.assert_restored()
+
+    lab.offer("2.0", OTHER)
+    lab.wait_updated([node], "2.0", OTHER)
+    node.look()
+    assert on(node, "1.0", PACKAGES), node.versions(PACKAGES)
+    verdict = node.explain()["verdict"]
+    assert verdict["code"] == "rolled-back" and f"`rebootctl allow {plan[:12]}`" in verdict["text"], verdict
+
+    assert node.rebootctl("allow", plan[:12]).stdout == "allowed again: package lab-app, package lab-kernel\n"
+    lab.wait_updated([node], "2.0", PACKAGES)
+    refuse_after_request(lab, node)
+
+
+def preview(node: Node) -> str:
+    """Without `--yes`, nothing is requested. Returns the update's id."""
+    shown = node.rebootctl("rollback", "--dry-run").stdout
+    assert ["lab-app", "2.0", "1.0"] in [line.split() for line in shown.splitlines()], shown
+    assert "can be rolled back until" in shown, shown
+    unconfirmed = node.rebootctl("rollback", check=False)
+    assert unconfirmed.returncode == 1 and "add --yes" in unconfirmed.stderr, unconfirmed
+    assert "rollback" not in node.state()
+    return json.loads(node.rebootctl("rollback", "--dry-run", "--json").stdout)["plan"]
+
+
+def roll_back(lab: Lab, node: Node) -> None:
+    boot = node.boot_id
+    node.rebootctl("rollback", "--yes", "--now")
+    lab.wait_updated([node], "1.0", PACKAGES)
+    assert node.boot_id != boot, "the earlier kernel needs a reboot"
+    assert node.run("systemctl", "is-active", "lab-app.service").stdout.strip() == "active"
+    assert node.status()["last_cycle"]["ended"] == "rolled-back"
+    assert not lab.etcd.slots().get("halt")
+    hook = json.loads(node.read(DRAINS))
+    assert hook["rollback"] and {(package["from"], package["to"]) for package in hook["packages"]} == {("2.0", "1.0")}, hook
+    assert hook["reason"] == "rollback of lab-app, lab-kernel, requested by root", hook
+    [verified] = lab.etcd.keys("/groups/default/verified/").values()
+    assert '"2.0"' not in verified, verified
+    assert_refused(node, "no update is kept")
+
+
+def refuse_after_request(lab: Lab, node: Node) -> None:
+    """The machine changes while the request waits for the halted group."""
+    node.path(DRAINS).unlink()
+    node.rebootctl("halt", "--reason", "a test")
+    node.rebootctl("rollback", "--yes")
+    until("the rollback is queued", lambda: node.phase() == "queued")
+    lab.repo.custom("lab-plugin", "1.0", fields="Depends: lab-app (>= 2.0)\n")
+    lab.repo.publish()
+    node.script("apt-get -qq update && apt-get -qq -y install lab-plugin")
+    assert_refused(node, "lab-plugin")
+    node.rebootctl("resume")
+    until("the refusal is reported", lambda: node.explain()["verdict"]["code"] == "rollback-refused" and lab.at_rest())
+    assert "lab-plugin" in node.rebootctl("status").stdout
+    assert on(node, "2.0", PACKAGES) and node.read(DRAINS) is None
+
+
+def assert_refused(node: Node, words: str) -> None:
+    refused = node.rebootctl("rollback", "--yes", "--now", check=False)
+    assert refused.returncode == 1 and words in refused.stderr, refused
