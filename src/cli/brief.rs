@@ -29,6 +29,7 @@ pub fn brief(doc: &StatusDoc, now: Timestamp) -> String {
     };
     // Where it stands below, once is enough.
     let waits = [
+        Word::RollbackRefused,
         Word::NewRelease,
         Word::PackagesBroken,
         Word::UpdateWaits,

@@ -282,7 +282,7 @@ pub trait Control {
     fn check(&self) -> zbus::Result<String>;
     /// Has what is staged installed now, and the machine rebooted only if that is needed.
     fn apply(&self) -> zbus::Result<()>;
-    /// What the rollback of the last confirmed update would change: a
+    /// Previews the rollback of the last confirmed update: a
     /// [`RollbackPreview`](super::rollback::RollbackPreview) as JSON.
     fn preview_rollback(&self) -> zbus::Result<String>;
     /// Requests that rollback. `plan`: the id in the preview; `now`: outside the windows too.

@@ -293,7 +293,7 @@ pub trait Executor {
     /// Goes back from a plan to exactly what was installed before, in a transient unit, as
     /// [`Executor::apply`] does: an [`UndoReport`].
     fn undo(&self, plan: &str) -> zbus::Result<String>;
-    /// What the rollback of the last confirmed update would change: a
+    /// Previews the rollback of the last confirmed update: a
     /// [`RollbackPreview`](super::rollback::RollbackPreview).
     fn preview_rollback(&self) -> zbus::Result<String>;
     /// As [`Executor::undo`], for the last confirmed update. Its versions are denied.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::packages::plan::{Plan, PlanId};
 
-/// What the rollback of the last confirmed update would change.
+/// The changes that the rollback of the last confirmed update would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackPreview {
     /// The update; `None` if none is kept.
@@ -26,7 +26,7 @@ pub struct RollbackPreview {
     pub refused: Option<String>,
 }
 
-/// What a rollback does to one package.
+/// One package's versions before and after a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// Package, without architecture.

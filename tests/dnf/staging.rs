@@ -1,18 +1,22 @@
 //! The stage: exact files with good signatures, or nothing.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use lockkeeper::{
-    adapters::packages::{
-        PackageError,
-        plans::{self, Outcome},
+    adapters::{
+        clock,
+        packages::{
+            PackageError,
+            plans::{self, Outcome},
+        },
     },
     config::settings::WithoutWayBack,
     dbus::executor::Back,
     executor::{
-        cycle::confirm::confirm,
+        cycle::confirm::confirm_and_keep,
         packages::{
             describe::{changelogs, describe},
+            rollback,
             stage::stage,
         },
     },
@@ -47,7 +51,13 @@ async fn what_is_staged_can_be_described_and_is_gone_when_confirmed() {
     let text = news[0].text.clone().unwrap();
     assert!(text.contains("- fixed") && !text.contains("- begun"), "{text}");
 
-    confirm(&system.layout, &plan.id).unwrap();
+    assert_eq!(apply(&system, &plan.id).await, Outcome::Complete);
+    let keep = Duration::from_secs(3600);
+    confirm_and_keep(&system.layout, &plan.id, keep).unwrap();
+    let preview = rollback::preview(&system.layout, keep, clock::wall()).await.unwrap();
+    assert!(
+        preview.refused.unwrap().contains("only apt") && !system.layout.back(&plan.id).exists()
+    );
     assert!(!plans::is_staged(&system.layout, &plan.id));
     assert!(!system.layout.plan(&plan.id).join("rpms").exists());
 }

@@ -55,9 +55,8 @@ pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), PackageError> {
 pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     plans::withdraw(layout, id)?;
     let dir = layout.plan(id);
-    ["back", "back.json", "rpms", "download"]
-        .iter()
-        .try_for_each(|part| durable::remove(&dir.join(part)))
+    ["rpms", "download"].iter().try_for_each(|part| durable::remove(&dir.join(part)))?;
+    plans::discard_rollback(layout, id)
 }
 
 /// Compares every file of a course with what it should be, size, digest and name, and has rpm check

@@ -101,7 +101,7 @@ pub struct Resolved {
     pub kept_back: Vec<KeptBack>,
 }
 
-/// What the rollback of a confirmed plan would leave in place.
+/// The packages and files that the rollback of a confirmed plan would leave in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leftovers {
     /// New packages that the running kernel needs.

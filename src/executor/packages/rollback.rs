@@ -44,7 +44,7 @@ fn expiry(confirmed: Timestamp, keep: Duration) -> Timestamp {
     confirmed.checked_add(keep).unwrap_or(Timestamp::MAX)
 }
 
-/// What a rollback would change, or why it is impossible. Changes nothing on the system.
+/// Lists the changes of a rollback, or says why it is impossible. Changes nothing on the system.
 pub async fn preview(
     layout: &Layout,
     keep: Duration,

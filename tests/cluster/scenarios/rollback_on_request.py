@@ -49,6 +49,7 @@ def preview(node: Node) -> str:
     assert "can be rolled back until" in shown, shown
     unconfirmed = node.rebootctl("rollback", check=False)
     assert unconfirmed.returncode == 1 and "add --yes" in unconfirmed.stderr, unconfirmed
+    assert "nothing was changed" in on_terminal(node, "n")
     assert "rollback" not in node.state()
     return json.loads(node.rebootctl("rollback", "--dry-run", "--json").stdout)["plan"]
 
@@ -73,7 +74,7 @@ def refuse_after_request(lab: Lab, node: Node) -> None:
     """The machine changes while the request waits for the halted group."""
     node.path(DRAINS).unlink()
     node.rebootctl("halt", "--reason", "a test")
-    node.rebootctl("rollback", "--yes")
+    assert "the rollback is requested" in on_terminal(node, "y")
     until("the rollback is queued", lambda: node.phase() == "queued")
     lab.repo.custom("lab-plugin", "1.0", fields="Depends: lab-app (>= 2.0)\n")
     lab.repo.publish()
@@ -83,6 +84,11 @@ def refuse_after_request(lab: Lab, node: Node) -> None:
     until("the refusal is reported", lambda: node.explain()["verdict"]["code"] == "rollback-refused" and lab.at_rest())
     assert "lab-plugin" in node.rebootctl("status").stdout
     assert on(node, "2.0", PACKAGES) and node.read(DRAINS) is None
+
+
+def on_terminal(node: Node, answer: str) -> str:
+    """Runs the command on a terminal, answers its question, and returns its output."""
+    return node.script(f"echo {answer} | script --quiet --command 'rebootctl rollback' /dev/null")
 
 
 def assert_refused(node: Node, words: str) -> None:

@@ -14,7 +14,7 @@ use crate::{
     observe::logging::chain,
 };
 
-/// What the rollback would leave in place, or why it is impossible.
+/// Returns the packages and files that would stay, or the reason why the rollback is impossible.
 pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, String>, AptError> {
     let Some(back) = plans::way_back(layout, &plan.id)?.filter(|back| back.is_of(plan)) else {
         return Ok(Err("the saved packages are gone".to_owned()));
