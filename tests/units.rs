@@ -156,12 +156,12 @@ fn is_fenced_in(unit: &Path, tenths: u32) {
     assert!(output.status.success(), "{}", said(&output));
 }
 
-/// What the executor has systemd run over the network is fenced in by drop-ins, since it has no unit file.
+/// The transient units of the executor get their sandboxes from drop-ins, since they have no unit files.
 #[test]
 fn only_what_has_to_reaches_the_network_for_root() {
     assert_eq!(values(&text(EXECUTOR), "RestrictAddressFamilies"), ["AF_UNIX"]);
     let directory = tempfile::tempdir().unwrap();
-    for (kind, tenths) in [("fetch", 25), ("ask", 12)] {
+    for (kind, tenths) in [("fetch", 25), ("ask", 12), ("save", 15)] {
         let fences =
             text(&format!("usr/lib/systemd/system/lockkeeper-{kind}-.service.d/fences.conf"));
         let unit = directory.path().join(format!("lockkeeper-{kind}-1.service"));

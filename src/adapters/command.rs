@@ -6,7 +6,7 @@ use std::{
     io,
     net::{Ipv4Addr, UdpSocket},
     os::fd::AsRawFd as _,
-    path::Path,
+    path::{Path, PathBuf},
     process::{self, ExitStatus, Stdio},
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
@@ -67,6 +67,9 @@ pub struct Command {
 
 /// Matches the units in which [`Command::online`] runs programs.
 pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
+
+/// Matches the units of [`Command::in_save_unit`].
+pub const SAVE_UNITS: &str = "lockkeeper-save-*";
 
 /// No program takes longer, unless it is said to.
 const LIMIT: Duration = Duration::from_secs(3600);
@@ -146,6 +149,12 @@ impl Command {
         self.within(LONG).by_systemd(&[])
     }
 
+    /// In a transient unit with the sandbox that the drop-in for `lockkeeper-save-.service` describes.
+    #[must_use]
+    pub fn in_save_unit(self) -> Self {
+        self.within(LONG).by_systemd(&[unit_option(SAVE_UNITS)])
+    }
+
     fn by_systemd(self, options: &[String]) -> Self {
         let arguments = systemd::run::arguments(self.inner.as_std(), self.limit);
         let unit = Self::new("systemd-run").args(options).args(arguments);
@@ -186,13 +195,10 @@ impl Command {
 
     /// Runs it to its end, whatever its status: for programs whose words matter when they say no.
     pub async fn finish(self) -> Result<Finished, CommandError> {
-        static FETCHED: AtomicU32 = AtomicU32::new(0);
         let mut ready = self;
         let (begun, limit, line) = (Instant::now(), ready.limit, ready.line());
         if ready.online && !has_network() {
-            let number = FETCHED.fetch_add(1, Ordering::Relaxed);
-            let unit = format!("--unit=lockkeeper-fetch-{}-{number}", process::id());
-            ready = ready.by_systemd(&[unit]);
+            ready = ready.by_systemd(&[unit_option(FETCH_UNITS)]);
         }
         let late =
             || CommandError::Late { program: ready.program.clone(), limit, line: for_error(&line) };
@@ -237,6 +243,20 @@ impl Command {
     fn line(&self) -> String {
         command_line::of(self.inner.as_std())
     }
+}
+
+/// The option of `systemd-run` for a new unit whose name matches `pattern`.
+fn unit_option(pattern: &str) -> String {
+    static STARTED: AtomicU32 = AtomicU32::new(0);
+    let number = STARTED.fetch_add(1, Ordering::Relaxed);
+    format!("--unit={}{}-{number}", pattern.trim_end_matches('*'), process::id())
+}
+
+/// The path this program was started from, also when an upgrade has replaced the file since.
+pub fn own_program() -> io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    let text = path.to_string_lossy();
+    Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
 /// Like `Command::output`, but fails and kills the program if it prints too much. Truncated output could be

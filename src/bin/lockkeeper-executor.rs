@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail};
 use lockkeeper::{
     adapters::{
         self,
+        apt::way_back,
         layout::Layout,
         packages::plans::{Outcome, Way},
         probe::ProbeError,
@@ -85,14 +86,17 @@ fn run(args: &[String]) -> anyhow::Result<()> {
         }
         [ASK, probe] => Ok(runtime.block_on(ask_one(ROOT.as_ref(), probe))?),
         [verb] if verb == adapters::as_user::VERB => Ok(runtime.block_on(as_user::main())?),
+        [way_back::VERB, plan] => {
+            Ok(runtime.block_on(way_back::save_here(&layout(), &PlanId::parse(plan)?))?)
+        }
         [repair::VERB] => Ok(runtime.block_on(repair::main(&layout(), lock_wait()))?),
         [old_kernels::VERB] => Ok(runtime.block_on(old_kernels::main(&layout(), lock_wait()))?),
         ["link-update"] => Ok(at_boot::link(&layout())?),
         ["unlink-update"] => Ok(at_boot::unlink(&layout())?),
         ["system-update"] => Ok(runtime.block_on(at_boot::main(&layout(), lock_wait()))?),
         _ => bail!(
-            "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | run-repair | run-old-kernels | system-update | \
-             link-update | unlink-update | as-user | ask PROBE | slots VERB] (started by D-Bus and systemd)"
+            "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | run-repair | run-old-kernels | \
+             system-update | link-update | unlink-update | as-user | ask PROBE | slots VERB] (started by D-Bus and systemd)"
         ),
     }
 }

@@ -19,7 +19,10 @@ use super::{
     workloads::{record_file, tie},
 };
 use crate::{
-    adapters::{command::FETCH_UNITS, packages::plans::Way},
+    adapters::{
+        command::{FETCH_UNITS, SAVE_UNITS},
+        packages::plans::Way,
+    },
     config::settings::Settings,
     core::packages::plan::PlanId,
     dbus::error::Error,
@@ -77,10 +80,12 @@ impl Executor {
         self.calls.admit(&self.allowed, bus, header).await
     }
 
-    /// Stops the package manager's downloads. They run in units of their own, and so outlive a cancelled call.
+    /// Stops downloads and the saving of packages. They run in units of their own, and so outlive a cancelled call.
     pub(super) async fn stop_fetching(&self) {
-        if let Err(error) = self.context.systemd.stop_matching(FETCH_UNITS).await {
-            warn!("a cancelled download may still be running: {}", chain(&error));
+        for units in [FETCH_UNITS, SAVE_UNITS] {
+            if let Err(error) = self.context.systemd.stop_matching(units).await {
+                warn!("a cancelled staging may still be running: {}", chain(&error));
+            }
         }
     }
 

@@ -1,9 +1,10 @@
 //! Our own program in a unit of its own, without the fences of the service, which may write to no slot.
 
-use std::{io, os::fd::OwnedFd, path::PathBuf, time::Duration};
+use std::{io, os::fd::OwnedFd, time::Duration};
 
 use zbus::Connection;
 
+pub use crate::adapters::command::own_program;
 use crate::adapters::{
     scripts::{self, Ended, Order},
     systemd::oneshot::OneshotError,
@@ -52,11 +53,4 @@ impl OwnUnit<'_> {
         };
         Ok(scripts::run_with(bus, &order, input).await?)
     }
-}
-
-/// The path this program was started from, also when an upgrade has replaced the file since.
-pub fn own_program() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    let text = path.to_string_lossy();
-    Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }

@@ -44,7 +44,7 @@ async fn a_plan_says_of_each_package_why_it_comes_and_how_it_would_go() {
     assert_eq!((delta.why.as_str(), &delta.way_back), ("needed", &Some(Back::Remove)));
     assert_eq!(delta.needed_by, ["beta", "gamma"]);
     let alpha = package(&details, "alpha");
-    assert_eq!((alpha.why.as_str(), &alpha.way_back), ("update", &Some(Back::Archive)));
+    assert_eq!((alpha.why.as_str(), &alpha.way_back), ("update", &Some(Back::Repacked)));
     assert!(alpha.needed_by.is_empty() && !alpha.asks_for_reboot);
     assert!(package(&details, "libc6").asks_for_reboot);
     let kernel = package(&details, "linux-image-6.1.0-9-lab");

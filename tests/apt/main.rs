@@ -17,6 +17,7 @@ mod descriptions;
 #[path = "../support/disk.rs"]
 mod disk;
 mod evidence;
+mod exact;
 mod followers;
 mod hardships;
 mod hooks;

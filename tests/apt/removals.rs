@@ -106,20 +106,6 @@ async fn an_update_that_fails_midway_gives_back_what_went_for_it() {
 }
 
 #[tokio::test]
-async fn a_package_that_the_archive_has_lost_is_repacked_before_it_goes() {
-    let (archive, system) = transition();
-    archive.withdraw("libold");
-    archive.index(&[]);
-    let plan = staged(&system).await;
-    let back = plans::way_back(&system.layout, &plan.id).unwrap().unwrap();
-    assert!(back.missing().is_empty() && back.removed.len() == 1);
-    let before = known(&system);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-    assert_eq!(known(&system), before);
-}
-
-#[tokio::test]
 async fn what_must_stay_keeps_back_only_what_it_is_in_the_way_of() {
     let names = ["old", "tool", "solo"];
     let archive = Archive::with(&names.map(|name| Package::new(name, "1")));

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -208,7 +207,7 @@ fn is_secured(layout: &Layout, plan: &Plan) -> bool {
 }
 
 #[tokio::test]
-async fn the_way_back_is_linked_from_apts_cache_or_left_out_where_it_has_no_room() {
+async fn packages_are_not_saved_where_there_is_no_room() {
     let archive = Archive::with(&[heavy("alpha", "1.0", 3 << 20)]);
     let tmpfs = Tmpfs::new("size=64m,mode=755");
     let system = System::at(tempfile::tempdir_in(tmpfs.0.path()).unwrap(), &archive);
@@ -224,11 +223,8 @@ async fn the_way_back_is_linked_from_apts_cache_or_left_out_where_it_has_no_room
         let free: usize = df.lines().last().unwrap().trim().parse().unwrap();
         fs::write(&fill, vec![b'x'; free - bytes]).unwrap();
     };
-    let old = archive.path().join("alpha_1.0_all.deb");
-    let cached = system.root().join("var/cache/apt/archives/alpha_1.0_all.deb");
     let plan = check(layout).await.unwrap().plan.unwrap();
 
-    // Neither in the cache nor with room for it.
     leave(2 << 20);
     stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
     let back = plans::way_back(layout, &plan.id).unwrap().unwrap();
@@ -248,15 +244,10 @@ async fn the_way_back_is_linked_from_apts_cache_or_left_out_where_it_has_no_room
         assert_eq!(report.kept_back.len(), usize::from(expected.is_none()));
     }
 
-    // In the cache it takes no more room, and stays when the cache is emptied.
-    let _ = fs::remove_file(&fill);
-    fs::copy(&old, &cached).unwrap();
-    leave(2 << 20);
+    fs::remove_file(&fill).unwrap();
     repository::clear(layout, &plan.id).unwrap();
     stage(layout, &plan.id, WithoutWayBack::Refuse).await.unwrap();
     assert!(is_secured(layout, &plan));
-    assert_eq!(fs::metadata(&cached).unwrap().nlink(), 2);
-    system.apt(&["clean"]);
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(system.version("alpha"), "ii 1.0");

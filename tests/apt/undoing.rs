@@ -22,7 +22,7 @@ use crate::{
     undo, updated,
 };
 
-/// How each package would come back: `alpha archive`, `delta remove`, …
+/// How each package would come back: `alpha repacked`, `delta remove`, …
 fn ways(layout: &Layout, id: &PlanId) -> Vec<String> {
     let back = plans::way_back(layout, id).unwrap().unwrap();
     let word = |how: &How| match how {
@@ -47,7 +47,7 @@ async fn an_applied_plan_is_undone_to_the_exact_set_from_before_without_archive(
     let plan = staged(&system).await;
     assert_eq!(
         ways(&system.layout, &plan.id),
-        ["alpha archive", "beta archive", "delta remove", "gamma archive"]
+        ["alpha repacked", "beta repacked", "delta remove", "gamma repacked"]
     );
     for name in ["alpha", "beta", "gamma"] {
         archive.withdraw(name);
@@ -60,24 +60,6 @@ async fn an_applied_plan_is_undone_to_the_exact_set_from_before_without_archive(
     assert_eq!(system.read("usr/share/beta/version"), "1:1.0");
     // Asked again, it answers the same.
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-}
-
-#[tokio::test]
-async fn what_the_archive_has_no_more_is_put_together_from_what_is_installed() {
-    let old = Package::new("alpha", "1.0").conffile("etc/alpha", "shipped");
-    let archive = Archive::with(&[old]);
-    let system = System::with(&archive, &["alpha"]);
-    system.write("etc/alpha", "edited");
-    archive.withdraw("alpha");
-    archive.publish(&[Package::new("alpha", "1.1").script("postinst", "exit 1")]);
-    let before = known(&system);
-    let plan = staged(&system).await;
-    assert_eq!(ways(&system.layout, &plan.id), ["alpha repacked"]);
-    failed(apply(&system, &plan.id).await);
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-    assert_eq!(known(&system), before);
-    assert_eq!(system.read("etc/alpha"), "edited");
-    assert_eq!(system.read("usr/share/alpha/version"), "1.0");
 }
 
 #[tokio::test]
@@ -144,22 +126,18 @@ async fn a_damaged_way_back_is_refused_with_nothing_changed_and_secured_anew_by_
     assert_eq!(known(&system), before);
 }
 
-/// alpha is not wholly there, so that nothing can be put together from it.
+/// dpkg has lost the list of alpha's files, so alpha cannot be rebuilt.
 pub fn without_way_back() -> (Archive, System) {
-    let sick = Package::new("alpha", "1.0").script("postinst", "[ ! -e /sick ]");
-    let archive = Archive::with(&[sick, Package::new("beta", "1.0")]);
+    let archive = Archive::with(&[Package::new("alpha", "1.0"), Package::new("beta", "1.0")]);
     let system = System::with(&archive, &["alpha", "beta"]);
-    system.write("sick", "");
-    let deb = archive.path().join("alpha_1.0_all.deb");
-    run(system.dpkg().arg("--unpack").arg(deb));
-    archive.withdraw("alpha");
-    archive.withdraw("beta");
-    archive.publish(&[Package::new("alpha", "1.1"), Package::new("beta", "1.1")]);
+    fs::remove_file(system.root().join("var/lib/dpkg/info/alpha.list")).unwrap();
+    let alpha = Package::new("alpha", "1.1").field("Depends", "beta (>= 1.1)");
+    archive.publish(&[alpha, Package::new("beta", "1.1")]);
     (archive, system)
 }
 
 #[tokio::test]
-async fn without_a_way_back_the_undo_is_refused_and_says_of_what() {
+async fn a_rollback_is_refused_if_every_package_must_stay_with_an_unsaved_one() {
     let (_archive, system) = without_way_back();
     let plan = plan(&system).await;
     stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
@@ -189,50 +167,21 @@ async fn a_plan_without_a_way_back_is_not_staged_where_such_plans_are_not_wanted
     assert_eq!(error.kind(), "no-way-back");
     assert!(!plans::is_staged(&system.layout, &plan.id));
 
-    // The archive has it again.
-    archive.publish(&[Package::new("alpha", "1.0"), Package::new("alpha", "1.1")]);
+    run(system.dpkg().arg("--install").arg(archive.path().join("alpha_1.0_all.deb")));
     let again = crate::plan(&system).await;
     stage(&system.layout, &again.id, WithoutWayBack::Refuse).await.unwrap();
-    assert_eq!(ways(&system.layout, &again.id), ["alpha archive", "beta repacked"]);
-}
-
-#[tokio::test]
-async fn an_earlier_version_that_the_archive_lists_and_has_lost_comes_from_the_cache_or_is_repacked()
- {
-    let (archive, system) = updated();
-    let cache = system.root().join("var/cache/apt/archives");
-    for (name, other) in [("alpha", false), ("beta", true)] {
-        let deb = files(archive.path()).into_iter().find(|f| f.starts_with(&format!("{name}_1")));
-        let lost = archive.path().join(deb.unwrap());
-        let mut bytes = fs::read(&lost).unwrap();
-        fs::remove_file(&lost).unwrap();
-        // Of beta the cache has something of the same size, and not the same.
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= u8::from(other);
-        let quoted = lost.file_name().unwrap().to_str().unwrap().replace("1-1.0", "1%3a1.0");
-        fs::write(cache.join(quoted), bytes).unwrap();
-    }
-    let before = known(&system);
-    let plan = staged(&system).await;
-    assert_eq!(
-        ways(&system.layout, &plan.id),
-        ["alpha archive", "beta repacked", "delta remove", "gamma archive"]
-    );
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-    assert_eq!(known(&system), before);
+    assert_eq!(ways(&system.layout, &again.id), ["alpha repacked", "beta repacked"]);
 }
 
 #[tokio::test]
 async fn a_package_that_changes_its_architecture_goes_back_to_the_one_it_had() {
     let archive = Archive::with(&[Package::new("alpha", "1.0"), Package::new("beta", "1.0")]);
     let system = System::with(&archive, &["alpha", "beta"]);
-    archive.withdraw("beta");
     let changed = |name: &str| Package::new(name, "1.1").arch("amd64");
     archive.publish(&[changed("alpha"), changed("beta")]);
     let before = known(&system);
     let plan = staged(&system).await;
-    assert_eq!(ways(&system.layout, &plan.id), ["alpha archive", "beta repacked"]);
+    assert_eq!(ways(&system.layout, &plan.id), ["alpha repacked", "beta repacked"]);
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(known(&system), before);
@@ -299,5 +248,5 @@ async fn a_rollback_runs_no_purge_script_whatever_apt_or_an_earlier_version_asks
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(system.read("database"), "older than the update");
-    assert_eq!([system.version("alpha"), system.version("tools")], ["ii 1.0", "rc 1.0"]);
+    assert_eq!([system.version("alpha"), system.version("tools")], ["ii 1.0", ""]);
 }

@@ -43,6 +43,13 @@ impl System {
         system
     }
 
+    /// Gives maintainer scripts these programs of the host's `/usr/bin`.
+    pub fn add_programs(&self, names: &[&str]) {
+        for name in names {
+            copy_program(&self.root(), &format!("/usr/bin/{name}"));
+        }
+    }
+
     /// Lets it trust another archive, too.
     pub fn add(&self, name: &str, archive: &Archive) {
         let root = self.root();
@@ -133,14 +140,14 @@ fn skeleton(root: &Path) {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
     fs::write(root.join("var/lib/dpkg/status"), "").unwrap();
-    shell(root);
+    copy_program(root, "/bin/sh");
 }
 
-/// `/bin/sh` with its libraries: dpkg runs maintainer scripts with the system as their root.
-fn shell(root: &Path) {
-    let libraries = run(Command::new("ldd").arg("/bin/sh"));
+/// Copies a program with its libraries: dpkg runs maintainer scripts with the system as their root.
+fn copy_program(root: &Path, program: &str) {
+    let libraries = run(Command::new("ldd").arg(program));
     let words = libraries.split_whitespace().filter(|word| word.starts_with('/'));
-    for file in words.chain(["/bin/sh"]) {
+    for file in words.chain([program]) {
         let copy = root.join(&file[1..]);
         fs::create_dir_all(copy.parent().unwrap()).unwrap();
         fs::copy(file, copy).unwrap();

@@ -9,23 +9,40 @@ use crate::{
     observe::logging::chain,
 };
 
-/// Runs a dpkg that changes packages, between the hooks. What those say goes into the log, and stops nothing: whatever
-/// dpkg is called for here has begun already, and has to come to its end.
+/// The configured hooks. Their output goes into the log, and their failure stops nothing: what they surround
+/// here has begun already, and must be finished.
+pub(super) struct Hooks(String);
+
+impl Hooks {
+    pub(super) async fn read(layout: &Layout) -> Self {
+        let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
+        let known = program::program(layout, "apt-config").args(dump).output().await;
+        Self(known.unwrap_or_else(|error| {
+            // The rollback does not need apt.
+            tracing::warn!("apt's hooks are not known: {}", chain(&error));
+            String::new()
+        }))
+    }
+
+    pub(super) async fn before(&self, layout: &Layout, log: &File) -> Result<(), AptError> {
+        run(layout, &self.0, "DPkg::Pre-Invoke::", log).await
+    }
+
+    pub(super) async fn after(&self, layout: &Layout, log: &File) -> Result<(), AptError> {
+        run(layout, &self.0, "DPkg::Post-Invoke::", log).await
+    }
+}
+
+/// Runs a dpkg that changes packages, between the hooks.
 pub(super) async fn around(
     layout: &Layout,
     dpkg: Command,
     log: &File,
 ) -> Result<ExitStatus, AptError> {
-    let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
-    let known = program::program(layout, "apt-config").args(dump).output().await;
-    let known = known.unwrap_or_else(|error| {
-        // The rollback does not need apt.
-        tracing::warn!("apt's hooks are not known: {}", chain(&error));
-        String::new()
-    });
-    run(layout, &known, "DPkg::Pre-Invoke::", log).await?;
+    let hooks = Hooks::read(layout).await;
+    hooks.before(layout, log).await?;
     let status = dpkg.run_apart(log).await?;
-    run(layout, &known, "DPkg::Post-Invoke::", log).await?;
+    hooks.after(layout, log).await?;
     Ok(status)
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 
 const FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
-                      ${db:Status-Eflag}\t${Installed-Size}\t${Architecture-Variant}\n";
+                      ${db:Status-Eflag}\t${Installed-Size}\n";
 
 /// One package dpkg knows of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +26,6 @@ pub struct Installed {
     pub reinstall: bool,
     /// Bytes on disk, as the package says.
     pub bytes: u64,
-    /// The CPU variant that it was built for; empty for the plain build.
-    pub variant: String,
 }
 
 impl Installed {
@@ -124,7 +122,6 @@ fn package(line: &str) -> Option<Installed> {
         status: next()?,
         reinstall: next()? != "ok",
         bytes: next()?.parse::<u64>().unwrap_or(0).saturating_mul(1024),
-        variant: next().unwrap_or_default(),
     })
 }
 

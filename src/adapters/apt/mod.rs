@@ -12,13 +12,13 @@
 mod accepted;
 pub mod apt_get;
 mod broken;
-mod cached;
 pub mod changelog;
 pub mod config;
 pub mod config_path;
 pub mod control;
 mod download;
 mod entries;
+pub mod exact;
 mod faults;
 pub mod flag;
 pub mod hidden;

@@ -30,8 +30,6 @@ pub struct Repository {
     /// The plan it is of.
     id: PlanId,
     dir: PathBuf,
-    /// Where apt downloads to, as the user `_apt`.
-    incoming: PathBuf,
     packages: Vec<PackageChange>,
     removes: Vec<Removal>,
 }
@@ -43,7 +41,6 @@ impl Repository {
         Self {
             id: plan.id.clone(),
             dir: layout.plan(&plan.id),
-            incoming: layout.plan(&plan.id).join("download"),
             packages: plan.packages.clone(),
             removes: plan.removes.clone(),
         }
@@ -52,16 +49,14 @@ impl Repository {
     /// What leads back from a plan: these packages, in their earlier versions.
     #[must_use]
     pub fn back(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
-        // `_apt` may not enter the rollback's directory.
-        let incoming = layout.plan(id).join("download");
-        Self { id: id.clone(), dir: layout.back(id), incoming, packages, removes: Vec::new() }
+        Self { id: id.clone(), dir: layout.back(id), packages, removes: Vec::new() }
     }
 
     /// A batch of packages that a follower saves while they soak.
     #[must_use]
     pub fn soaking(layout: &Layout, batch: &Plan) -> Self {
         let dir = layout.soaking().join(batch.id.as_str());
-        Self { incoming: dir.join("download"), dir, ..Self::stage(layout, batch) }
+        Self { dir, ..Self::stage(layout, batch) }
     }
 
     /// The plan it is of.
@@ -78,7 +73,7 @@ impl Repository {
 
     /// The temporary directory for its downloads.
     pub(super) fn incoming(&self) -> PathBuf {
-        self.incoming.clone()
+        self.dir.join("download")
     }
 
     /// What it holds.
@@ -91,6 +86,11 @@ impl Repository {
     #[must_use]
     pub fn removes(&self) -> &[Removal] {
         &self.removes
+    }
+
+    /// Its index, as [`build`] wrote it last; empty if there is none.
+    pub fn index(&self) -> Result<String, AptError> {
+        read_index(&self.dir)
     }
 
     /// Syncs every archive, and the folders they are in.
@@ -168,7 +168,11 @@ pub async fn build(layout: &Layout, repository: &Repository) -> Result<(), AptEr
 
 /// The index of a stage, as it was written last; empty where there is none.
 pub fn index(layout: &Layout, id: &PlanId) -> Result<String, AptError> {
-    let path = layout.plan(id).join("Packages");
+    read_index(&layout.plan(id))
+}
+
+fn read_index(dir: &Path) -> Result<String, AptError> {
+    let path = dir.join("Packages");
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         read => read.map_err(AptError::io("read", path)),

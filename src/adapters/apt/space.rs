@@ -169,9 +169,9 @@ pub(super) async fn too_much(
 ) -> Result<Vec<(PackageChange, Objection)>, AptError> {
     let mut sizes = sizes(layout, plan).await?;
     if secured {
-        let earlier = way_back::survey(layout, plan).await?;
+        let have = installed::query(layout).await?;
         for (size, package) in sizes.iter_mut().zip(&plan.packages) {
-            size.archives = size.archives.saturating_add(earlier.bytes_of(package));
+            size.archives = size.archives.saturating_add(way_back::bytes_of(&have, package));
         }
     }
     let boot = Boot::of(layout);

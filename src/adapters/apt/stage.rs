@@ -21,27 +21,26 @@ pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
 
 /// Fills the stage of a plan, and secures the rollback of it, if there is room for that as well.
 pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
-    let earlier = way_back::begin(layout, plan).await?;
-    if space::lack(layout, plan, earlier.bytes()).await?.is_some() {
+    let saved_bytes = way_back::bytes(layout, plan).await?;
+    if space::lack(layout, plan, saved_bytes).await?.is_some() {
         // An older stage is of use until there is a newer one, unless it is in its way.
         plans::prune(layout, &plan.id)?;
-        space::make_room(layout, space::lack(layout, plan, earlier.bytes()).await?.as_ref())?;
+        space::make_room(layout, space::lack(layout, plan, saved_bytes).await?.as_ref())?;
     }
     space::check(layout, plan, 0).await?;
-    let without = space::lack(layout, plan, earlier.bytes()).await?;
+    let without = space::lack(layout, plan, saved_bytes).await?;
     let stage = Repository::stage(layout, plan);
     download(layout, &stage).await?;
     repository::verify(&stage).await?;
     prove(layout, plan).await?;
     stage.sync()?;
-    let why = match without {
-        Some(lack) => space::no_room_for_way_back(layout, &lack).await,
-        None => match way_back::secure(layout, plan, &earlier).await {
-            Err(error @ AptError::Full { .. }) => error.to_string(),
-            secured => return secured,
-        },
-    };
-    way_back::leave_out(layout, plan, earlier, &why).await
+    match without {
+        Some(lack) => {
+            let why = space::no_room_for_way_back(layout, &lack).await;
+            way_back::leave_out(layout, plan, &why).await
+        }
+        None => way_back::save(layout, plan).await,
+    }
 }
 
 /// Makes apt show that the stage alone, without network, gives exactly the plan.

@@ -1,9 +1,11 @@
 //! The transaction: installs a staged plan, offline, and judges the result by dpkg's own record.
 
-use std::time::Duration;
+use std::{io::Write as _, time::Duration};
 
 use super::{
-    AptError, apt_get, faults, installed,
+    AptError, apt_get,
+    exact::capture,
+    faults, installed,
     locks::{self, DailyLock},
     plans::{self, Outcome},
     repair::{self, Snapshot},
@@ -49,6 +51,7 @@ pub async fn prepare(
         Ok(lock) => lock,
         Err(held) => return Ok(Err(held.text)),
     };
+    capture::before_another_attempt(layout, id)?;
     let log = Log::open(layout.plan(id).join("apply.log"))?;
     if repair::is_needed(layout).await? {
         repair::unpack_damaged(layout, &stage, &log.file).await?;
@@ -64,6 +67,9 @@ pub async fn prepare(
         let cause = cause(&plan, &have, &installed::held(layout).await?);
         return Ok(Err(format!("the system has changed since staging: {cause}apt would go {why}")));
     }
+    let started = clock::since_boot();
+    capture::before_installation(layout, &plan, &have).await?;
+    log_duration(&log, "saved the state before the update", started);
     let before = repair::snapshot(layout).await?;
     Ok(Ok(Ready { plan, before, log, _lock: lock }))
 }
@@ -111,7 +117,22 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
             tracing::warn!("who is to blame is not remembered: {}", chain(&error));
         }
     }
+    // This line also dates the end of the transaction, for the record that follows.
+    let _ = writeln!(&ready.log.file, "lockkeeper: dpkg has finished");
+    let started = clock::since_boot();
+    match capture::after_installation(layout, &ready.plan.id) {
+        Ok(()) => log_duration(&ready.log, "recorded the state after the update", started),
+        // A rollback tries again.
+        Err(error) => {
+            tracing::warn!("the state after the update is not recorded: {}", chain(&error));
+        }
+    }
     Ok(outcome)
+}
+
+fn log_duration(log: &Log, what: &str, started: Duration) {
+    let milliseconds = clock::since_boot().saturating_sub(started).as_millis();
+    let _ = writeln!(&log.file, "lockkeeper: {what} in {milliseconds} ms");
 }
 
 /// The first package that has neither the version it had when the plan was made nor the plan's: the

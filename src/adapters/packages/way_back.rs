@@ -19,7 +19,7 @@ pub struct WayBack {
     #[serde(default)]
     pub broken: Vec<String>,
     /// Packages whose files the plan's versions of others may take over: the earlier version, unpacked
-    /// while such a one is there, goes without them (dpkg's rule for `Replaces`).
+    /// while such a one is there, goes without them (dpkg's rule for `Replaces`). Only version 0.1 fills it in.
     #[serde(default)]
     pub replaced: Vec<String>,
 }
@@ -43,12 +43,12 @@ pub enum How {
         /// Ignored, and written as false. Version 0.1 needs the field, and purges the package if it is true.
         purge: bool,
     },
-    /// By the archive's own package.
+    /// By the archive's own package: with dnf, and with apt in version 0.1.
     Archive {
         /// The way from the plan's version to the earlier one.
         package: PackageChange,
     },
-    /// By a package made of what was installed: its configuration files are those of that moment.
+    /// By a package rebuilt from what was installed.
     Repacked {
         /// The way from the plan's version to the earlier one.
         package: PackageChange,
@@ -99,7 +99,7 @@ impl WayBack {
             && plan.removes.iter().zip(&self.removed).all(removed)
     }
 
-    /// `web 1.0: dpkg-repack is not installed`, for each package cannot roll back.
+    /// `web 1.0: it is only half installed`, for each package that could not be saved.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let missing = |earlier: &Earlier| match &earlier.how {

@@ -81,7 +81,6 @@ def bad_update(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     ubuntu.publish()
     node.look()
     until("it is rolled back", lambda: node.state().get("denied") and node.phase() == "steady", 120, 0.3, node.explain)
-    # The node has no dpkg-repack, so `tree` comes from the archive, in the variant.
     assert installed(node) == {"app": "1.0 amd64v3", "htop": "1.1 amd64v3", "tree": "1.0 amd64v3"}, installed(node)
     node.run("systemctl", "is-active", "app.service")
     lab.say("the bad update was rolled back")

@@ -4,17 +4,22 @@
 //! spare less and less. Nothing of the plan's versions is configured on the way: a script that has
 //! not run yet must not convert data for a version that is about to go.
 
+mod consistent;
+mod files;
 mod obstacle;
 mod preview;
 mod ready;
 mod rounds;
 mod running;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use self::files::Files;
 pub use self::{preview::preview, ready::Ready};
 use super::{
-    AptError, apt_get, faults,
+    AptError, apt_get,
+    exact::{Pass, Staying},
+    faults,
     installed::{self, Installed},
     locks,
     plans::{self, Outcome},
@@ -56,13 +61,13 @@ pub async fn prepare(
         Err(held) => return Ok(Err(held.text)),
     };
     repair::merge_journal(layout).await?;
-    let missing = wanting(&plan, &back, &installed::query(layout).await?);
-    if !missing.is_empty() {
-        return Ok(Err(missing.join("; ")));
-    }
     repository::build(layout, &earlier).await?;
-    let stays = running::find(layout, &plan, &back).await?;
-    let ready = Ready { plan, back, earlier, stays, log, _lock: Some(lock) };
+    let (earlier, unsaved) = without_unsaved(layout, &plan, &back, earlier).await?;
+    if earlier.packages().is_empty() && !unsaved.is_empty() {
+        return Ok(Err(back.missing().join("; ")));
+    }
+    let staying = Staying { kernel: running::find(layout, &plan, &back).await?, unsaved };
+    let ready = Ready { plan, back, earlier, staying, log, _lock: Some(lock) };
     Ok(match obstacle::find(layout, &ready).await? {
         None => Ok(ready),
         Some(why) => Err(why),
@@ -71,18 +76,26 @@ pub async fn prepare(
 
 /// Goes back, however far the plan's own transaction has come.
 pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
+    let files = Files::begin(layout, ready);
     let held = holds(layout, ready).await?;
     mark(layout, &ready.earlier, "unhold", &held).await?;
+    // What fails in an earlier pass is tried again in the last one.
+    files.restore(Pass::Configuration).await;
     rounds::by_apt(layout, ready).await?;
     rounds::by_dpkg(layout, ready).await?;
-    // What triggers and dependants had to wait for.
     if repair::is_needed(layout).await? {
+        // A script may have failed for lack of a file, or over one that a new package has left.
+        files.restore(Pass::Everything).await;
         repair::configure(layout, &ready.log.file).await?;
     }
+    let not_restored = files.restore(Pass::Everything).await;
     mark(layout, &ready.earlier, "hold", &held).await?;
-    mark(layout, &ready.earlier, "auto", &ready.back.automatic).await?;
-    let left = obstacle::left(layout, ready).await?;
+    if !files.are_recorded() || !ready.staying.unsaved.is_empty() {
+        mark(layout, &ready.earlier, "auto", &ready.back.automatic).await?;
+    }
+    let left = [obstacle::left(layout, ready).await?, not_restored].concat();
     if left.is_empty() {
+        files.discard();
         return Ok(Outcome::Complete);
     }
     let said = faults::reasons(&ready.log.read()?);
@@ -118,19 +131,35 @@ async fn mark(
     Ok(mark.output().await.map(|_| ())?)
 }
 
-/// What cannot be had and is not as it was.
-fn wanting(plan: &Plan, back: &WayBack, have: &[Installed]) -> Vec<String> {
-    let mut wanting = Vec::new();
-    let changed = plan.packages.iter().zip(&back.packages);
-    let changed = changed.map(|(package, earlier)| (installed::find(have, package), earlier));
-    let removed = plan.removes.iter().zip(&back.removed);
-    let removed = removed.map(|(going, earlier)| (installed::there(have, going), earlier));
-    for (now, Earlier { name, how }) in changed.chain(removed) {
-        if let How::Missing { version, why } = how
-            && now.is_none_or(|p| p.version != *version)
-        {
-            wanting.push(format!("{name} {version}: {why}"));
-        }
+/// Takes the packages that must stay at their new versions out of the repository, and returns their names too.
+async fn without_unsaved(
+    layout: &Layout,
+    plan: &Plan,
+    back: &WayBack,
+    saved: Repository,
+) -> Result<(Repository, BTreeSet<String>), AptError> {
+    let unsaved = changed_and_unsaved(plan, back, &installed::query(layout).await?);
+    if unsaved.is_empty() {
+        return Ok((saved, unsaved));
     }
-    wanting
+    let now = apt_get::dpkg_query(layout).args(["-W", "-f", consistent::FORMAT]).output().await?;
+    let names = back.packages.iter().chain(&back.removed).map(|earlier| earlier.name.as_str());
+    let staying = consistent::staying(&names.collect(), unsaved, &now, &saved.index()?);
+    let mut packages = saved.packages().to_vec();
+    packages.retain(|package| !staying.contains(&package.name));
+    let rest = Repository::back(layout, &plan.id, packages);
+    if !rest.packages().is_empty() {
+        repository::build(layout, &rest).await?;
+    }
+    Ok((rest, staying))
+}
+
+fn changed_and_unsaved(plan: &Plan, back: &WayBack, have: &[Installed]) -> BTreeSet<String> {
+    let changed = plan.packages.iter().map(|package| installed::find(have, package));
+    let removed = plan.removes.iter().map(|package| installed::there(have, package));
+    let all = changed.chain(removed).zip(back.packages.iter().chain(&back.removed));
+    let lost = all.filter(|(now, Earlier { how, .. })| {
+        matches!(how, How::Missing { version, .. } if now.is_none_or(|now| now.version != *version))
+    });
+    lost.map(|(_, earlier)| earlier.name.clone()).collect()
 }

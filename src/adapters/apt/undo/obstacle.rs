@@ -109,14 +109,21 @@ fn astray(now: &Installed, version: Option<&str>) -> Option<String> {
 /// What is not as it was before the plan.
 pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, AptError> {
     let have = installed::query(layout).await?;
+    let unsaved = &ready.staying.unsaved;
     let mut left = Vec::new();
-    for (package, earlier) in ready.plan.packages.iter().zip(&ready.back.packages) {
+    if !unsaved.is_empty() {
+        let names: Vec<&str> = unsaved.iter().map(String::as_str).collect();
+        let missing = ready.back.missing().join("; ");
+        left.push(format!("not rolled back: {} (cannot roll back to {missing})", names.join(", ")));
+    }
+    let pairs = ready.plan.packages.iter().zip(&ready.back.packages);
+    for (package, earlier) in pairs.filter(|(package, _)| !unsaved.contains(&package.name)) {
         let Some(now) = installed::find(&have, package) else {
             left.extend(package.from.as_ref().map(|_| format!("{} is gone", package.name)));
             continue;
         };
         match &earlier.how {
-            How::Remove { .. } if ready.stays.contains(&package.name) => {
+            How::Remove { .. } if ready.staying.kernel.contains(&package.name) => {
                 tracing::warn!(
                     "{} is part of the kernel that runs, so it stays installed: boot the earlier \
                      kernel to be rid of it",
@@ -127,7 +134,7 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
             _ => left.extend(astray(now, package.from.as_deref())),
         }
     }
-    for going in &ready.plan.removes {
+    for going in ready.plan.removes.iter().filter(|going| !unsaved.contains(&going.name)) {
         match installed::there(&have, going) {
             None => left.push(format!("{} is gone", going.name)),
             Some(now) => left.extend(astray(now, Some(&going.version))),

@@ -4,7 +4,9 @@ use super::{Ready, obstacle, running};
 use crate::{
     adapters::{
         apt::{
-            AptError, installed, plans, repair,
+            AptError,
+            exact::{self, Staying},
+            installed, plans, repair,
             repository::{self, Repository},
         },
         layout::Layout,
@@ -31,14 +33,15 @@ pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, S
         return Ok(Err(format!("the saved packages are unusable: {}", chain(&error))));
     }
     repository::build(layout, &earlier).await?;
-    let stays = running::find(layout, plan, &back).await?;
+    let staying =
+        Staying { kernel: running::find(layout, plan, &back).await?, ..Staying::default() };
     let log = Log::open(layout.back(&plan.id).join("preview.log"))?;
-    let ready = Ready { plan: plan.clone(), back, earlier, stays, log, _lock: None };
+    let ready = Ready { plan: plan.clone(), back, earlier, staying, log, _lock: None };
     if let Some(why) = obstacle::find(layout, &ready).await? {
         return Ok(Err(why));
     }
-    let packages = ready.stays.into_iter().collect();
-    Ok(Ok(Leftovers { packages, changed_since: Vec::new() }))
+    let packages = ready.staying.kernel.into_iter().collect();
+    Ok(Ok(Leftovers { packages, changed_since: exact::changed_since(layout, &plan.id)? }))
 }
 
 /// How dpkg's database differs from what the plan has left.

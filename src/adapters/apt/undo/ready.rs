@@ -1,10 +1,9 @@
 //! A rollback that is prepared and can be run.
 
-use std::collections::BTreeSet;
-
 use crate::{
     adapters::{
         apt::{
+            exact::Staying,
             installed::{self, Installed},
             locks::DailyLock,
             repository::Repository,
@@ -23,8 +22,7 @@ pub struct Ready {
     pub(super) plan: Plan,
     pub(super) back: WayBack,
     pub(super) earlier: Repository,
-    /// New packages that stay, by name.
-    pub(super) stays: BTreeSet<String>,
+    pub(super) staying: Staying,
     pub(super) log: Log,
     /// `None` in a preview.
     pub(super) _lock: Option<DailyLock>,
@@ -55,7 +53,7 @@ impl Ready {
             let How::Remove { .. } = earlier.how else { return None };
             let have = installed::find(have, package)?;
             let gone = matches!(have.status.as_str(), "not-installed" | "config-files");
-            (!gone && !self.stays.contains(&package.name)).then_some(Going { package, have })
+            (!gone && !self.staying.contains(&package.name)).then_some(Going { package, have })
         });
         going.collect()
     }

@@ -9,9 +9,10 @@ use super::{
 use crate::{
     adapters::{
         apt::{
-            AptError, apt_get, hooks, installed,
+            AptError, apt_get,
+            exact::staging,
+            hooks, installed,
             locks::{self, FrontendLock},
-            program,
             repository::{self, Repository},
             scripts, simulation,
         },
@@ -82,7 +83,7 @@ pub(super) async fn by_dpkg(layout: &Layout, ready: &Ready) -> Result<(), AptErr
 }
 
 /// Other package managers are kept out meanwhile: a dpkg of its own does not wait.
-async fn lock(layout: &Layout) -> Result<FrontendLock, AptError> {
+pub(super) async fn lock(layout: &Layout) -> Result<FrontendLock, AptError> {
     locks::frontend(layout, LOCK_LIMIT).await?.ok_or_else(|| AptError::Said {
         doing: "waiting for dpkg's lock",
         said: "another package manager keeps it".to_owned(),
@@ -154,22 +155,12 @@ async fn incomplete(
             continue;
         }
         let deb = repository::deb_path(ready.earlier.dir(), package);
-        let contents = program::program(layout, "dpkg-deb").arg("--contents").arg(deb);
-        let contents = contents.output().await?;
-        if paths(&contents).any(|path| layout.at(path).symlink_metadata().is_err()) {
+        let paths = staging::contents(layout, &deb).await?;
+        if paths.iter().any(|path| layout.at(path).symlink_metadata().is_err()) {
             incomplete.push(package.clone());
         }
     }
     Ok(incomplete)
-}
-
-/// The paths in `-rw-r--r-- root/root 4 2026-01-01 00:00 ./usr/share/x -> y`, a line each.
-fn paths(contents: &str) -> impl Iterator<Item = &str> {
-    let paths = contents.lines().filter_map(|line| line.split_once(" ./").map(|(_, path)| path));
-    paths.map(|path| {
-        let path = path.split_once(" -> ").map_or(path, |(path, _)| path);
-        path.split_once(" link to ").map_or(path, |(path, _)| path)
-    })
 }
 
 /// What the plan has newly installed goes. A package that was cut off while it was unpacked is unpacked
@@ -195,21 +186,4 @@ async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
         tracing::warn!(%status, "dpkg did not remove all that was new");
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_are_read_whatever_they_are() {
-        let contents = "\
-drwxr-xr-x root/root         0 2026-01-01 00:00 ./
--rw-r--r-- root/root         4 2026-01-01 00:00 ./usr/share/a b
-lrwxrwxrwx root/root         0 2026-01-01 00:00 ./usr/share/c -> ../x
-hrw-r--r-- root/root         0 2026-01-01 00:00 ./usr/share/d link to ./usr/share/a b
-";
-        let found: Vec<_> = paths(contents).collect();
-        assert_eq!(found, ["", "usr/share/a b", "usr/share/c", "usr/share/d"]);
-    }
 }
