@@ -14,6 +14,7 @@ from lab.wait import until
 PACKAGES = {"lab-app": Kind.SERVICE, "lab-kernel": Kind.REBOOT}
 OTHER = {"lab-tool": Kind.PLAIN}
 DRAINS = "/var/lib/drains"
+LATER = "/etc/lab-later.conf"
 
 
 def scenario(lab: Lab) -> None:
@@ -26,9 +27,12 @@ def scenario(lab: Lab) -> None:
     before = machine_state.capture(node)
     lab.offer("2.0", PACKAGES)
     lab.wait_updated([node], "2.0", PACKAGES)
+    node.script(f"install -o nobody -m 600 /etc/hostname {LATER}")
+    install(lab, node, "lab-extra")
     plan = preview(node)
     roll_back(lab, node)
-    before.assert_restored()
+    before.assert_restored(LATER, "*lab-extra*")
+    assert node.read(LATER) and on(node, "1.0", ["lab-extra"])
 
     lab.offer("2.0", OTHER)
     lab.wait_updated([node], "2.0", OTHER)
@@ -46,7 +50,7 @@ def preview(node: Node) -> str:
     """Without `--yes`, nothing is requested. Returns the update's id."""
     shown = node.rebootctl("rollback", "--dry-run").stdout
     assert ["lab-app", "2.0", "1.0"] in [line.split() for line in shown.splitlines()], shown
-    assert "can be rolled back until" in shown, shown
+    assert "can be rolled back until" in shown and shown.endswith(f"stay as they are:\n  {LATER}\n"), shown
     unconfirmed = node.rebootctl("rollback", check=False)
     assert unconfirmed.returncode == 1 and "add --yes" in unconfirmed.stderr, unconfirmed
     assert "nothing was changed" in on_terminal(node, "n")
@@ -76,14 +80,19 @@ def refuse_after_request(lab: Lab, node: Node) -> None:
     node.rebootctl("halt", "--reason", "a test")
     assert "the rollback is requested" in on_terminal(node, "y")
     until("the rollback is queued", lambda: node.phase() == "queued")
-    lab.repo.custom("lab-plugin", "1.0", fields="Depends: lab-app (>= 2.0)\n")
-    lab.repo.publish()
-    node.script("apt-get -qq update && apt-get -qq -y install lab-plugin")
+    install(lab, node, "lab-plugin", "Depends: lab-app (>= 2.0)\n")
     assert_refused(node, "lab-plugin")
     node.rebootctl("resume")
     until("the refusal is reported", lambda: node.explain()["verdict"]["code"] == "rollback-refused" and lab.at_rest())
     assert "lab-plugin" in node.rebootctl("status").stdout
     assert on(node, "2.0", PACKAGES) and node.read(DRAINS) is None
+
+
+def install(lab: Lab, node: Node, name: str, fields: str = "") -> None:
+    """An administrator installs a new package."""
+    lab.repo.custom(name, "1.0", fields=fields)
+    lab.repo.publish()
+    node.script(f"apt-get -qq update && apt-get -qq -y install {name}")
 
 
 def on_terminal(node: Node, answer: str) -> str:
