@@ -13,6 +13,8 @@
 
 #[path = "support/claims.rs"]
 mod claims;
+#[path = "support/dice.rs"]
+mod dice;
 #[path = "support/core.rs"]
 mod support;
 
@@ -28,6 +30,8 @@ mod doctor;
 mod events;
 #[path = "core/expected.rs"]
 mod expected;
+#[path = "core/failures.rs"]
+mod failures;
 #[path = "core/fleet/mod.rs"]
 mod fleet;
 #[path = "core/golden.rs"]

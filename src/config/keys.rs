@@ -200,6 +200,7 @@ keys! {
     "packages.snapshot", packages_snapshot: Snapshot = Snapshot::Off, value::choice;
     "packages.keep_rollback", packages_keep_rollback: Duration = 3 * DAY, between(Duration::ZERO, 90 * DAY);
     "packages.lock_wait", packages_lock_wait: Duration = secs(5 * 60), between(Duration::ZERO, HOUR);
+    "packages.stalled_after", packages_stalled_after: Duration = secs(10 * 60), between(secs(1), DAY);
     "canary.publish", canary_publish: bool = false, value::flag;
     "canary.follow", canary_follow: Option<String> = None, value::follow;
     "canary.soak", canary_soak: Duration = DAY, between(Duration::ZERO, 90 * DAY);

@@ -340,6 +340,8 @@ pub struct Packages {
     /// `lock_wait`: how long other package managers are waited for before a transaction is refused
     /// (default 5m).
     pub lock_wait: Duration,
+    /// `stalled_after`: a maintainer script that makes no progress for this long is reported (default 10m).
+    pub stalled_after: Duration,
 }
 
 impl Packages {

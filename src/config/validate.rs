@@ -420,6 +420,7 @@ impl Merged {
                 snapshot: self.packages_snapshot.value,
                 keep_rollback: self.packages_keep_rollback.value,
                 lock_wait: self.packages_lock_wait.value,
+                stalled_after: self.packages_stalled_after.value,
             },
             canary: Canary {
                 publish: self.canary_publish.value,

@@ -99,6 +99,7 @@ pub struct Agent {
     release: followed::Report,
     notes: Vec<Verdict>,
     duplicate_id: Option<Verdict>,
+    stalled_script: Option<Verdict>,
     disk: Disk,
     progress: Option<Progress>,
     snapshots: watch::Sender<Snapshot>,
@@ -166,6 +167,7 @@ impl Agent {
             images: pull::Report::default(),
             release: followed::Report::default(),
             duplicate_id: None,
+            stalled_script: None,
             disk,
             progress: None,
             snapshots,
@@ -228,6 +230,10 @@ impl Agent {
                         self.progress = progress;
                         self.publish(&self.state.clone(), now());
                     }
+                    Some(Input::StalledScript(verdict)) => {
+                        self.stalled_script = verdict;
+                        self.publish(&self.state.clone(), now());
+                    }
                     Some(Input::Look(seen, reply)) => {
                         // One that waits for its moment says so itself.
                         if self.pending.is_none() {
@@ -287,7 +293,9 @@ impl Agent {
                 "another lock is configured and not in force yet: ask again when it is".to_owned(),
             ));
         }
-        self.take(event)
+        let stalled = self.stalled_script.clone().filter(|_| event == Event::Ask(Ask::Cancel));
+        let way_out = stalled.map(|verdict| format!("; {}", verdict.text)).unwrap_or_default();
+        Ok(self.take(event)?.map(|refusal| refusal + &way_out))
     }
 
     /// Makes a step's state durable, then visible, and only then begins its effects.
@@ -319,6 +327,7 @@ impl Agent {
                 .with_notes(
                     self.disk.problem().into_iter().chain(&self.notes).chain(&self.duplicate_id),
                 )
+                .with_notes(self.stalled_script.iter())
                 .with_progress(self.progress.clone());
         snapshot.record = self.reporter.record(&snapshot, &self.policy, &self.settings, now);
         let before = self.snapshots.borrow().explanation.verdict.clone();

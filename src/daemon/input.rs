@@ -33,6 +33,8 @@ pub(super) enum Input {
     Duplicates(Vec<String>),
     /// How far an effect has come; `None` when it has ended.
     Progress(Option<Progress>),
+    /// A maintainer script seems to hang; `None` when that is over.
+    StalledScript(Option<Verdict>),
     /// An admin's wish, as an event; the answer says whether it is taken.
     Ask(Event, oneshot::Sender<Result<(), String>>),
 }

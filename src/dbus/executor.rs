@@ -129,7 +129,27 @@ pub enum ApplyReport {
     },
 }
 
-/// Answer of `Undo`.
+/// Answer of `Undo`. Version 0.1 sends and reads only the [`UndoReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoAnswer {
+    /// How the rollback ended.
+    #[serde(flatten)]
+    pub report: UndoReport,
+    /// Files, users and packages that the rollback left in place, and bookkeeping errors: a sentence each.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// The rollback's log, as a shell pattern.
+    #[serde(default)]
+    pub log: Option<String>,
+}
+
+impl From<UndoReport> for UndoAnswer {
+    fn from(report: UndoReport) -> Self {
+        Self { report, notes: Vec::new(), log: None }
+    }
+}
+
+/// How a rollback ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum UndoReport {
@@ -274,6 +294,9 @@ pub trait Executor {
     fn cancel_downloads(&self) -> zbus::Result<()>;
     /// How far work on a plan has come: a [`Progress`](crate::core::cycle::progress::Progress), or null.
     fn progress(&self, plan: &str) -> zbus::Result<String>;
+    /// The maintainer script that an installation, a rollback or a repair runs now: a
+    /// [`Script`](crate::core::packages::stalled::Script), or null.
+    fn running_script(&self) -> zbus::Result<String>;
     /// What the rules in force, or its release, have against beginning a plan, or else (`plan` is empty) what
     /// slots have against a reboot: a sentence, or null.
     fn against(&self, plan: &str) -> zbus::Result<String>;
@@ -291,7 +314,7 @@ pub trait Executor {
     /// [`Executor::apply`]: an [`ApplyReport`].
     fn finish(&self, plan: &str) -> zbus::Result<String>;
     /// Goes back from a plan to exactly what was installed before, in a transient unit, as
-    /// [`Executor::apply`] does: an [`UndoReport`].
+    /// [`Executor::apply`] does: an [`UndoAnswer`].
     fn undo(&self, plan: &str) -> zbus::Result<String>;
     /// Previews the rollback of the last confirmed update: a
     /// [`RollbackPreview`](super::rollback::RollbackPreview).

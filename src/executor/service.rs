@@ -30,7 +30,7 @@ use crate::{
         clock,
         image_slots::is_on_trial,
         node,
-        packages::{plans::Way, progress, snapshot},
+        packages::{plans::Way, progress, running_script, snapshot},
     },
     core::{
         channel::paced::Paced, cycle::hook::Point, packages::canary::Ripe, reboot::stale::Report,
@@ -38,7 +38,7 @@ use crate::{
     },
     dbus::{
         error::Error,
-        executor::{ApplyReport, RebootReport, UndoReport},
+        executor::{ApplyReport, RebootReport},
     },
 };
 
@@ -246,6 +246,15 @@ impl Executor {
         json(&arrival::progress(layout, &plan).or_else(|| progress::of(layout, &plan)))
     }
 
+    async fn running_script(
+        &self,
+        #[zbus(connection)] bus: &Connection,
+        #[zbus(header)] header: Header<'_>,
+    ) -> Result<String, Error> {
+        let _call = self.admit(bus, &header).await?;
+        json(&done(running_script::find())?)
+    }
+
     /// Waits for nobody: it changes nothing.
     async fn against(
         &self,
@@ -354,17 +363,10 @@ impl Executor {
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         let program = done(own_unit::own_program())?;
-        // Nothing that is to be remembered stands in front of the rollback.
-        let denied = done(channel::deny(&self.context.channel, &self.context.layout, &plan));
-        // What cannot be rolled back now keeps the node from being healthy, not the packages from going back.
-        let _ = done(recreate::verify(&self.context, true).await);
-        let report = match packages(ImagePlan::of(&self.context.layout, &plan))? {
-            Some(image) => done(image.undo(bus).await).map(|()| UndoReport::Undone)?,
-            None => done(undo::undo(&self.run(bus, &program, &plan, Way::Back)).await)?,
-        };
-        done(stale::forget(&self.context))?;
-        denied?;
-        json(&report)
+        json(
+            &undo::roll_back_failed(&self.context, &self.run(bus, &program, &plan, Way::Back))
+                .await?,
+        )
     }
 
     async fn preview_rollback(

@@ -141,6 +141,20 @@ async fn a_failing_postinst_fails_the_plan_and_the_rest_of_the_set_is_finished()
 }
 
 #[tokio::test]
+async fn a_killed_script_is_not_run_again_and_unreadable_bookkeeping_does_not_hide_it() {
+    let archive = Archive::with(&[Package::new("bad", "1.0")]);
+    let system = System::with(&archive, &["bad"]);
+    archive.publish(&[Package::new("bad", "1.1").script("postinst", "echo it has run; kill $$")]);
+    let plan = staged(&system).await;
+    fs::write(system.layout.faulty(), "damaged").unwrap();
+    let reason = failed(apply(&system, &plan.id).await);
+    assert!(reason.contains("killed by signal (Terminated): it has run"), "{reason}");
+    let (_, log) = reason.rsplit_once("; log: ").unwrap();
+    let log = run(std::process::Command::new("sh").args(["-c", &format!("cat {log}")]));
+    assert_eq!(log.matches("it has run").count(), 1, "{log}");
+}
+
+#[tokio::test]
 async fn a_failing_preinst_fails_the_plan_and_leaves_nothing_half_done() {
     let archive = Archive::with(&[Package::new("bad", "1.0"), Package::new("good", "1.0")]);
     let system = System::with(&archive, &["bad", "good"]);

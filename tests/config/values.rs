@@ -65,7 +65,7 @@ fn every_key_arrives_where_it_belongs() {
          reboot = { fast = \"kexec\", timeout = \"7m\" }\n\
          verify = { grace = \"8s\", settle = \"9s\", timeout = \"10s\", check_timeout = \"15s\", foreign_checks = false, boot_complete = \"require\" }\n\
          schedule = { spread = \"11m\", min_remaining = \"12m\" }\n\
-         packages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \"refuse\", lock_wait = \"13m\", \
+         packages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \"refuse\", lock_wait = \"13m\", stalled_after = \"14m\", \
          origins = [\"o=Docker,a=${codename}\"], allow = [\"lib*\"], deny = [\"libx\"], \
          new_dependencies = \"refuse\", removals = \"allow\", phased = \"ignore\", old_kernels = \"keep\", keep_rollback = \"0s\", snapshot = \"btrfs\" }\n\
          canary = { publish = true, follow = \"first\", soak = \"14m\" }\n\
@@ -145,6 +145,7 @@ fn every_key_arrives_where_it_belongs() {
     assert_eq!(settings.packages.snapshot, Snapshot::Btrfs);
     assert_eq!(settings.packages.keep_rollback, secs(0));
     assert_eq!(settings.packages.lock_wait, secs(13 * 60));
+    assert_eq!(settings.packages.stalled_after, secs(14 * 60));
     assert!(settings.canary.publish);
     assert_eq!(settings.canary.follow.as_deref(), Some("first"));
     assert_eq!(settings.canary.soak, secs(14 * 60));

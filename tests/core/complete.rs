@@ -80,7 +80,7 @@ fn outcome(outcome: &Outcome) -> usize {
         Outcome::Released => 17,
         Outcome::Halted => 18,
         Outcome::Failed(_) => 19,
-        Outcome::Undone => 20,
+        Outcome::Undone { .. } => 20,
         Outcome::UndoImpossible(_) => 21,
         Outcome::UndoFailed(_) => 22,
         Outcome::Undrained => 23,

@@ -78,6 +78,7 @@ pub fn machine(agent: Agent) -> Machine {
         credential_denied: None,
         unusable_files: Vec::new(),
         kernel_left_out: None,
+        without_rollback: Vec::new(),
         at_risk: Vec::new(),
     }
 }

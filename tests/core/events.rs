@@ -107,7 +107,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("apply refused", Outcome::ApplyRefused(text("the stage is damaged"))),
         ("apply failed", Outcome::ApplyFailed(text("dpkg failed"))),
         ("packages failed", Outcome::PackagesFailed(text("the script of web failed"))),
-        ("undone", Outcome::Undone),
+        ("undone", Outcome::Undone { notes: None }),
         ("undo impossible", Outcome::UndoImpossible(text("web 1 cannot be had"))),
         ("undo failed", Outcome::UndoFailed(text("dpkg failed again"))),
         ("evidence: reboot", Outcome::EvidenceRead(yes("kernel"))),

@@ -145,7 +145,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("returning, failed ten times", "failed", "returning", &[]),
     ("releasing, done", "failed", "releasing", &[]),
     ("releasing, done", "released", "steady", &[]),
-    // What is missing with the packages from before, too, was not the update's fault.
+    // What is also missing after a reboot with the previous packages was not the update's fault.
     ("undone, the same missing for ten minutes", "verified: failing", "failed", &["halt"]),
     // Somebody takes the machine as it is.
     ("failed, not healthy, group halted", "accept", "confirming", &["confirm"]),

@@ -135,7 +135,7 @@ fn an_update_in_between_may_have_its_reboot_at_once_and_so_may_its_undoing() {
                 halted: true,
                 orders: 1,
             },
-            Outcome::Undone,
+            Outcome::Undone { notes: None },
         ),
     ] {
         let changed = running(rebooted.clone(), phase);

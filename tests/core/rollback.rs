@@ -64,7 +64,7 @@ fn successes() -> [Outcome; 12] {
         probed(Vec::new()),
         Outcome::Drained,
         Outcome::Recorded,
-        Outcome::Undone,
+        Outcome::Undone { notes: None },
         Outcome::EvidenceRead(Evidence::No),
         Outcome::Restored(Vec::new()),
         Outcome::Verified(HealthReport::default()),

@@ -453,6 +453,7 @@ fn failures() -> Vec<Situation> {
     if let Phase::Verifying { job, .. } = &mut same.phase {
         job.missing = vec!["web.service".to_owned()];
     }
+    same.reboots.last = Some(Arrival { boot: boot(1), at: same.entered });
     let releasing = |job, ended| in_phase(Phase::Releasing { job, ended });
     let rows = vec![
         row("undone, the same missing for ten minutes", same),

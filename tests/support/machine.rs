@@ -399,12 +399,12 @@ impl Machine {
             (self.given_up, self.trying, self.needs_reboot) = (true, true, true);
         }
         self.rolled_back = true;
-        Outcome::Undone
+        Outcome::Undone { notes: None }
     }
 
     fn undo(&mut self) -> Option<Outcome> {
         if self.rolled_back {
-            return Some(Outcome::Undone);
+            return Some(Outcome::Undone { notes: None });
         }
         if self.undo_failed {
             return Some(Outcome::UndoFailed("dpkg failed".to_owned()));

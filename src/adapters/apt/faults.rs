@@ -1,5 +1,9 @@
 //! What went wrong in a transaction, as apt and dpkg say it, and which packages are to blame.
 
+use std::collections::BTreeSet;
+
+use crate::core::cycle::reason;
+
 /// What concerns the machine, whichever package met it first.
 const OF_THE_MACHINE: &[&str] = &[
     "No space left on device",
@@ -10,33 +14,50 @@ const OF_THE_MACHINE: &[&str] = &[
     "Disk quota exceeded",
 ];
 
-/// At most this many complaints are quoted, and so many lines of what a script had said before each.
-const QUOTED: usize = 4;
-/// More letters of a line are not.
-const LONGEST: usize = 200;
+/// The part of a reason that is spent on the errors in the log.
+const ERRORS_BYTES: usize = 400;
 
-/// What apt and dpkg complained of: `E:` lines, and dpkg's errors with the line that explains them. A script or a
-/// hook of apt's that failed is quoted.
+/// The first errors of apt and dpkg: `E:` lines, and dpkg's errors with the line that explains them. A script or a
+/// hook of apt's that failed is quoted. Packages that only wait for a failed one are left out.
 pub(super) fn reasons(log: &str) -> String {
-    let mut said: Vec<String> = Vec::new();
-    for (at, line) in log.lines().enumerate() {
-        let text = if let Some(text) = line.strip_prefix("E: ") {
+    let lines: Vec<&str> = log.lines().collect();
+    let (mut errors, mut consequences, mut packages) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (at, line) in lines.iter().enumerate() {
+        // "Sub-process … returned an error code" only repeats dpkg's error.
+        if let Some(text) =
+            line.strip_prefix("E: ").filter(|text| !text.starts_with("Sub-process "))
+        {
             let is_of_a_hook = HOOKS.iter().any(|begin| text.starts_with(begin));
-            quoting(text, &if is_of_a_hook { quote(log, at) } else { String::new() })
+            errors.push(quoting(
+                text,
+                &if is_of_a_hook { quote(&lines[..at]) } else { String::new() },
+            ));
         } else if let Some(text) = line.strip_prefix("dpkg: error ") {
-            let why = explanation(log, at);
-            format!("{text} {why}").trim_end().to_owned()
-        } else {
-            continue;
-        };
-        if !said.contains(&text) {
-            said.push(text);
+            let why = explanation(&lines, at);
+            let sentence = format!("{text} {why}").trim_end().to_owned();
+            if is_consequence(&why) {
+                consequences.push(sentence);
+            } else if text
+                .strip_prefix("processing ")
+                .and_then(package)
+                .is_none_or(|name| packages.insert(name))
+            {
+                errors.push(sentence);
+            }
         }
     }
-    // That dpkg failed is known.
-    said.retain(|text| !text.starts_with("Sub-process "));
-    said.truncate(QUOTED);
-    said.join("; ")
+    reason::list(if errors.is_empty() { &consequences } else { &errors }, ERRORS_BYTES)
+}
+
+fn is_consequence(explanation: &str) -> bool {
+    explanation.starts_with("dependency problems") || explanation.starts_with("triggers looping")
+}
+
+/// Whether a maintainer script was ended with kill(1), as administrators do when it hangs.
+pub(super) fn script_was_killed(log: &str) -> bool {
+    let signals = ["killed by signal (Terminated)", "killed by signal (Killed)"];
+    log.lines()
+        .any(|line| line.contains("script") && signals.iter().any(|signal| line.contains(signal)))
 }
 
 /// How apt begins to say that one of its hooks has failed.
@@ -49,14 +70,13 @@ pub(super) fn blamed(log: &str) -> Vec<(String, String)> {
         return Vec::new();
     }
     let mut blamed: Vec<(String, String)> = Vec::new();
-    for (at, line) in log.lines().enumerate() {
+    let lines: Vec<&str> = log.lines().collect();
+    for (at, line) in lines.iter().enumerate() {
         let Some(name) = line.strip_prefix("dpkg: error processing ").and_then(package) else {
             continue;
         };
-        let why = explanation(log, at);
-        let by_another =
-            why.starts_with("dependency problems") || why.starts_with("triggers looping");
-        if !by_another && !blamed.iter().any(|(known, _)| known == name) {
+        let why = explanation(&lines, at);
+        if !is_consequence(&why) && !blamed.iter().any(|(known, _)| known == name) {
             blamed.push((name.to_owned(), why));
         }
     }
@@ -76,9 +96,12 @@ fn package(text: &str) -> Option<&str> {
 }
 
 /// What stands below the error of dpkg's in this line; and what the script had said, where it was one.
-fn explanation(log: &str, at: usize) -> String {
-    let below = log.lines().nth(at + 1).filter(|next| next.starts_with(' ')).unwrap_or_default();
-    quoting(below.trim(), &if below.contains("script") { quote(log, at) } else { String::new() })
+fn explanation(lines: &[&str], at: usize) -> String {
+    let below = lines.get(at + 1).copied().filter(|next| next.starts_with(' ')).unwrap_or_default();
+    quoting(
+        below.trim(),
+        &if below.contains("script") { quote(&lines[..at]) } else { String::new() },
+    )
 }
 
 fn quoting(text: &str, quote: &str) -> String {
@@ -104,23 +127,13 @@ const OWN: [&str; 12] = [
 /// How apt begins a line for `super::progress`.
 const PROGRESS: [&str; 4] = ["dlstatus:", "pmstatus:", "pmerror:", "pmconffile:"];
 
-/// The last lines that others had written before this one.
-fn quote(log: &str, at: usize) -> String {
-    let before: Vec<&str> = log.lines().take(at).collect();
-    let is_own = |line: &&str| OWN.iter().any(|begin| line.starts_with(begin));
-    // apt tells how far it is among them.
-    let tells = |line: &str| PROGRESS.iter().any(|begin| line.starts_with(begin));
-    let counts = |line: &&&str| !line.trim().is_empty() && !tells(line);
-    let lines = before.iter().rev().take_while(|line| !is_own(line)).filter(counts);
-    let mut last: Vec<String> = lines.take(QUOTED).map(|line| plain(line)).collect();
-    last.reverse();
-    last.join("; ")
-}
-
-/// Without what draws and colours on a terminal.
-fn plain(line: &str) -> String {
-    let last = line.trim().rsplit('\r').next().unwrap_or_default();
-    last.chars().filter(|letter| !letter.is_control()).take(LONGEST).collect()
+/// The error of the script or hook whose output is at the end of `lines`.
+fn quote(lines: &[&str]) -> String {
+    let starts_with =
+        |line: &str, starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
+    let start = lines.iter().rposition(|line| starts_with(line, &OWN)).map_or(0, |own| own + 1);
+    let output = lines[start..].iter().copied().filter(|line| !starts_with(line, &PROGRESS));
+    reason::quote(&output.collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -156,6 +169,15 @@ mod tests {
     }
 
     #[test]
+    fn nginx_is_quoted_once_with_its_own_error() {
+        let log = include_str!("../../../tests/fixtures/apt/debian-12/nginx-postinst.txt");
+        let why = "installed nginx package post-installation script subprocess returned error exit status 1: \
+                   [emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
+        assert_eq!(reasons(log), format!("processing package nginx (--configure): {why}"));
+        assert_eq!(blamed(log), [("nginx".to_owned(), why.to_owned())]);
+    }
+
+    #[test]
     fn a_full_disk_is_no_packages_fault() {
         let log = "dpkg: error processing archive /st/a_2_all.deb (--unpack):\n cannot copy extracted data \
                    for './x' to '/x.dpkg-new': failed to write (No space left on device)\n";
@@ -180,7 +202,7 @@ mod tests {
             "exit status 1: [1mthree; four; five; run-parts: dkms exited with return code 11";
         assert!(blamed(log)[0].1.ends_with(said), "{:?}", blamed(log));
         assert!(reasons(log).contains(said), "{}", reasons(log));
-        assert!(reasons(log).ends_with("dependency problems - leaving unconfigured"));
+        assert!(!reasons(log).contains("dependency problems"), "{}", reasons(log));
         let refused = "** commit first\nE: Problem executing scripts DPkg::Pre-Invoke 'keeper'\n\
                        E: Sub-process returned an error code\n";
         assert_eq!(

@@ -19,7 +19,10 @@ use crate::{
         layout::Layout,
         packages::{faulty, log::Log},
     },
-    core::packages::plan::{PackageChange, Plan, PlanId, Removal},
+    core::{
+        cycle::reason,
+        packages::plan::{PackageChange, Plan, PlanId, Removal},
+    },
     observe::logging::chain,
 };
 
@@ -95,6 +98,10 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
         if status.success() || repair::snapshot(layout).await? == ready.before {
             break;
         }
+        // Another round would run the script that hung again.
+        if faults::script_was_killed(&ready.log.read_for_errors()) {
+            break;
+        }
         tracing::warn!(%status, round, "apt-get did not finish; finishing what can be");
         repair::unpack_damaged(layout, &stage, &ready.log.file).await?;
         repair::configure(layout, &ready.log.file).await?;
@@ -104,7 +111,7 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
         }
     }
     let lacks = installed::lacks(&ready.plan, &installed::query(layout).await?);
-    let (after, log) = (repair::snapshot(layout).await?, ready.log.read()?);
+    let (after, log) = (repair::snapshot(layout).await?, ready.log.read_for_errors());
     let reasons = faults::reasons(&log);
     let outcome = judge(lacks, &ready.before, &after, &reasons);
     if matches!(outcome, Outcome::Complete) && !reasons.is_empty() {
@@ -112,8 +119,9 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
     }
     if matches!(outcome, Outcome::Failed { .. }) {
         let blamed = faults::blamed(&log);
-        let memory = faulty::recall(layout)?.with(&ready.plan, &blamed, clock::wall());
-        if let Err(error) = faulty::remember(layout, &memory) {
+        let memory =
+            faulty::recall(layout).map(|memory| memory.with(&ready.plan, &blamed, clock::wall()));
+        if let Err(error) = memory.and_then(|memory| faulty::remember(layout, &memory)) {
             tracing::warn!("who is to blame is not remembered: {}", chain(&error));
         }
     }
@@ -184,6 +192,9 @@ fn surprise(plan: &Plan, have: &[installed::Installed], mut next: Simulation) ->
     stage::difference(&missing, &still, &next)
 }
 
+/// The part of a reason that is spent on the states of packages.
+const PACKAGES_BYTES: usize = 140;
+
 fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) -> Outcome {
     let mut wrong = lacks;
     let newly = |text: &&String| !before.broken.contains(text) && !wrong.contains(text);
@@ -199,7 +210,9 @@ fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) ->
         let reason = if said.is_empty() { "apt changed nothing" } else { said };
         return Outcome::Refused { reason: reason.to_owned() };
     }
-    let mut reason = wrong.join("; ");
+    // The packages that failed come before those that wait for them.
+    wrong.sort_by_key(|sentence| !sentence.contains(" is half-"));
+    let mut reason = reason::list(&wrong, PACKAGES_BYTES);
     if !said.is_empty() {
         reason = format!("{reason} ({said})");
     }

@@ -183,9 +183,10 @@ async fn go(layout: &Layout, ready: &Ready, deadline: Instant) -> Result<Outcome
         after = installed::query(layout).await?;
     }
     let wrong = installed::differences(&course.expected(&before), &after);
-    let said = log.read()?;
+    let said = log.read_for_errors();
     // Files may have changed where the record has not.
-    touched |= killed || said.lines().any(|line| line.trim() == "Running transaction");
+    touched |=
+        killed || said.is_empty() || said.lines().any(|line| line.trim() == "Running transaction");
     Ok(judge(course.way, wrong, !touched && before == after, &said))
 }
 

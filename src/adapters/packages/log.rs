@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::PackageError;
+use crate::observe::logging::chain;
 
 /// A maintainer script can print without limit. Errors are at the end, so only that is read.
 const MAX_READ_BYTES: u64 = 8 << 20;
@@ -35,6 +36,12 @@ impl Log {
     /// What was printed in this attempt.
     pub fn read(&self) -> Result<String, PackageError> {
         tail(&self.path, self.start, MAX_READ_BYTES).map_err(PackageError::io("read", &self.path))
+    }
+
+    /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
+    #[must_use]
+    pub fn read_for_errors(&self) -> String {
+        self.read().inspect_err(|error| tracing::warn!("{}", chain(error))).unwrap_or_default()
     }
 }
 

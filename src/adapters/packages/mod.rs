@@ -33,6 +33,7 @@ pub mod locks;
 pub mod log;
 pub mod plans;
 pub mod progress;
+pub mod running_script;
 pub mod snapshot;
 pub mod stage;
 pub mod way_back;

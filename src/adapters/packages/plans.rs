@@ -194,6 +194,14 @@ pub fn withdraw(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Ok(state_file::remove(&file(layout, id, "staged"))?)
 }
 
+/// The log of a transaction as a shell pattern, if there is one. The whole plan id would fill a line.
+#[must_use]
+pub fn log_pattern(layout: &Layout, id: &PlanId, way: Way) -> Option<String> {
+    let name = if way == Way::There { "apply.log" } else { "undo.log" };
+    let pattern = || format!("{}/{}*/{name}", layout.plans().display(), id.short());
+    file(layout, id, name).exists().then(pattern)
+}
+
 /// How often a transaction of the plan has been started.
 pub fn attempts(layout: &Layout, id: &PlanId, way: Way) -> Result<u32, PackageError> {
     Ok(read::<Attempts>(&file(layout, id, way.attempts()))?.map_or(0, |a| a.started))

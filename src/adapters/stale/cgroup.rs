@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// The process's unit.
-pub(super) fn unit(folder: &Path) -> Option<String> {
+pub(crate) fn unit(folder: &Path) -> Option<String> {
     of(&fs::read_to_string(folder.join("cgroup")).ok()?)
 }
 

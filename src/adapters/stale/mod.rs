@@ -19,7 +19,7 @@ use super::{
 };
 use crate::core::reboot::stale::{Facts, Mode, Process, Report, Rules, Scan, judge};
 
-mod cgroup;
+pub(super) mod cgroup;
 mod look_up;
 mod maps;
 pub mod restarted;

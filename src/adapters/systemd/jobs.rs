@@ -84,6 +84,16 @@ impl Systemd {
         self.run(Verb::Start, names, limit).await
     }
 
+    /// Clears the `failed` state and the start limit of units.
+    pub async fn reset_failed(&self, names: &[String]) -> Result<(), SystemdError> {
+        let manager = self.manager().await?;
+        for name in names {
+            // Refused only if the unit has been unloaded, which resets it too.
+            let _ = manager.reset_failed_unit(name).await;
+        }
+        Ok(())
+    }
+
     /// Restarts those of the units that run, as [`Systemd::start`] starts them.
     pub async fn restart(
         &self,

@@ -75,6 +75,22 @@ impl Systemd {
 }
 
 impl Systemd {
+    /// The last lines that a unit of the system has printed since its latest start. `None` if they cannot be read.
+    pub async fn output_since_start(&self, name: &str, lines: usize) -> Option<String> {
+        let path = self.manager().await.ok()?.load_unit(name).await.ok()?;
+        // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
+        // while the unit waits for its restart.
+        let micros: u64 = self.look(name, path).await.ok()?.get("ConditionTimestamp");
+        let command = Command::new("journalctl")
+            .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
+            .arg(format!("--lines={lines}"))
+            .arg(format!("--since=@{}.{:06}", micros / 1_000_000, micros % 1_000_000))
+            .arg(format!("_SYSTEMD_UNIT={name}"));
+        // With `--since` but without `--reverse`, some versions print the first lines instead of the last.
+        let newest_first = timeout(READING, command.output()).await.ok()?.ok()?;
+        Some(newest_first.lines().rev().collect::<Vec<_>>().join("\n"))
+    }
+
     /// Whether `name`, which was stopped then, is bound to a unit that has failed or was started again since.
     pub async fn was_stopped_with_another(
         &self,

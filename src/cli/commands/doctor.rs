@@ -41,7 +41,10 @@ use crate::{
         lock::semaphore::{MEMBERS_GROUP, SlotsView},
         workloads::outlook::Outlook,
     },
-    dbus::agent::{ControlProxy, StatusDoc, StatusProxy},
+    dbus::{
+        agent::{ControlProxy, StatusDoc, StatusProxy},
+        executor::PlanDetails,
+    },
     observe::logging::chain,
 };
 
@@ -117,6 +120,7 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
         folder_moved: crate::adapters::layout::is_link(),
         root_forgets: forgets::sentence(&Layout::system(Path::new("/nonexistent"))),
         kernel_left_out: read.and_then(|(status, settings)| kernel(status, settings)),
+        without_rollback: without_rollback().await.unwrap_or_default(),
         agent: status.map(agent),
         at_risk: outlook.at_risk().collect(),
         failing: outlook.checks,
@@ -274,6 +278,13 @@ async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlo
 async fn outlook(bus: &zbus::Connection) -> Option<Outlook> {
     let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
     serde_json::from_str(&outlook).ok()
+}
+
+/// The packages of the staged plan that could not be saved.
+async fn without_rollback() -> Option<Vec<String>> {
+    let bus = zbus::Connection::system().await.ok()?;
+    let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
+    Some(serde_json::from_str::<Option<PlanDetails>>(&details).ok()??.without_way_back)
 }
 
 /// The admin's checks that cannot be run, as their files show; the executor would say the same.

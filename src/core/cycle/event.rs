@@ -130,7 +130,10 @@ pub enum Outcome {
     /// The same, and only packages are to blame that are left out from now on.
     PackagesFailed(String),
     /// `Undo`: the node has exactly the packages it had before.
-    Undone,
+    Undone {
+        /// A summary of the rollback's notes, such as files that it left in place.
+        notes: Option<String>,
+    },
     /// `Undo` changed nothing: there is no rollback.
     UndoImpossible(String),
     /// `Undo` changed, or may have changed, the system, and is not complete.
@@ -178,7 +181,7 @@ impl Outcome {
             Self::ApplyRefused(_) => "apply-refused",
             Self::ApplyFailed(_) => "apply-failed",
             Self::PackagesFailed(_) => "packages-failed",
-            Self::Undone => "undone",
+            Self::Undone { .. } => "undone",
             Self::UndoImpossible(_) => "undo-impossible",
             Self::UndoFailed(_) => "undo-failed",
             Self::EvidenceRead(_) => "evidence-read",

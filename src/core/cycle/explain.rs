@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gate,
     policy::Policy,
+    reason,
     state::{HoldOff, Job, Phase, State, SupplyTask, Task},
     verdict::{Concern, Verdict, Word},
 };
@@ -74,6 +75,7 @@ pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
     .chain(hole(state))
     .chain(retrying(state))
     .chain(last(state))
+    .chain(rollback_notes(state, now))
     .chain(down_without_slot(state, policy, now))
     .chain(state.identity.as_ref().and_then(|identity| identity.abandoned.clone()))
     .chain(cure(state, policy))
@@ -189,6 +191,12 @@ fn last(state: &State) -> Option<Verdict> {
     let text =
         format!("{} took this machine as it was{why}: {}", accepted.by, accepted.what.join("; "));
     Some(Verdict::new(Word::Accepted, text).since(accepted.at))
+}
+
+/// Shown for a week, or until the next rollback.
+fn rollback_notes(state: &State, now: Now) -> Option<Verdict> {
+    let is_recent = |since| now.wall.duration_since(since).as_hours() < 7 * 24;
+    state.rollback_notes.clone().filter(|notes| notes.since.is_some_and(is_recent))
 }
 
 fn down_without_slot(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
@@ -434,7 +442,7 @@ fn faulty(state: &State) -> Option<Verdict> {
     let faulty = state.supply.kept_back.iter().filter(|kept| kept.why.code == Code::Failed);
     let each: Vec<String> =
         faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
-    let text = format!("an update waits: {}", each.join("; "));
+    let text = format!("an update waits: {}", reason::list(&each, reason::MAX_BYTES));
     (!each.is_empty()).then(|| Verdict::new(Word::UpdateWaits, text))
 }
 

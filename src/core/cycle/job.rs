@@ -27,7 +27,7 @@ pub struct Job {
     /// The plan failed, and was to be undone.
     #[serde(default)]
     pub undone: Option<Undone>,
-    /// The names of what was missing when the plan failed.
+    /// The names of what was missing when the plan failed, unless something pointed to the plan as the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
     /// The group is halted only if the rollback fails: either packages are to blame that are left out from

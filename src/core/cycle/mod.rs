@@ -14,6 +14,7 @@ pub mod job;
 pub mod patience;
 pub mod policy;
 pub mod progress;
+pub mod reason;
 pub mod resume;
 pub mod rollback;
 pub mod state;

@@ -105,6 +105,9 @@ pub struct State {
     pub refused: Option<Refused>,
     /// The last cycle that ended.
     pub last: Option<LastCycle>,
+    /// The last rollback's notes. Not part of `last`: the next cycle may follow within a minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_notes: Option<Verdict>,
     /// The lock store as last seen.
     #[serde(skip)]
     pub store: StoreSeen,
@@ -441,6 +444,7 @@ impl State {
             patience: Patience::default(),
             refused: None,
             last: None,
+            rollback_notes: None,
             store: StoreSeen::default(),
         }
     }

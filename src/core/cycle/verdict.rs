@@ -137,6 +137,8 @@ words! {
     Returning = "returning", None;
     Releasing = "releasing", None;
     Undoing = "undoing", None;
+    ScriptStalled = "script-stalled", Now;
+    RollbackNotes = "rollback-notes", None;
     Failed = "failed", Now;
     Retrying = "retrying", None;
 }

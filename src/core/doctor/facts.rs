@@ -51,6 +51,8 @@ pub struct Machine {
     pub credential_denied: Option<String>,
     /// The kernel comes from an archive that is left out: the line that lets it in.
     pub kernel_left_out: Option<String>,
+    /// Packages of the staged plan that cannot be rolled back: package, version and why.
+    pub without_rollback: Vec<String>,
     /// The admin's checks that fail already: a sentence each.
     pub failing: Vec<String>,
     /// What any reboot would lose, or trip over: a sentence each.

@@ -68,6 +68,9 @@ fn fixes(word: Word) -> Vec<String> {
         Word::RebootLimit => &["rebootctl reboot  # once it is known what asks for it"],
         Word::ConfigurationPending => &["rebootctl config check", "systemctl reload lockkeeperd"],
         Word::Failed => &["rebootctl explain", "rebootctl accept  # takes this machine as it is"],
+        Word::ScriptStalled => {
+            &["systemctl status 'lockkeeper-*'  # shows what the script waits for"]
+        }
         Word::CommandLost => &["rebootctl cancel  # once the command has ended"],
         Word::Denied => &["rebootctl explain  # names what lets it be tried again"],
         Word::LockStoreUnreachable | Word::LockStoreUnusable => {

@@ -5,6 +5,7 @@ use super::{
     finding::{Finding, note, trouble, warning, well},
     kept, neighbours,
 };
+use crate::core::cycle::reason;
 
 /// `lock_is_seen`: the lock is examined beside this.
 pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
@@ -23,6 +24,7 @@ pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
         .chain(kept::outage(explained))
         .chain(kept::halts(halts.unwrap_or_default()))
         .chain(neighbours::examine(machine))
+        .chain(no_rollback(machine))
         .chain(machine.failing.iter().map(failing))
         .chain(machine.at_risk.iter().map(at_risk))
         .collect();
@@ -151,6 +153,14 @@ fn kernel(machine: &Machine) -> Option<Finding> {
     Some(warning("kernel-left-out", text).fix(line))
 }
 
+fn no_rollback(machine: &Machine) -> Option<Finding> {
+    let packages = reason::list(&machine.without_rollback, reason::MAX_BYTES);
+    let text =
+        format!("if the staged update fails, these packages cannot be rolled back: {packages}");
+    let look = "rebootctl plan    # lists all of them".to_owned();
+    (!packages.is_empty()).then(|| warning("no-rollback", text).fix([look]))
+}
+
 fn failing(sentence: &String) -> Finding {
     let text = format!("{sentence}; as it fails already, it is held against no update");
     let look = "rebootctl config check  # is it meant like that?".to_owned();
@@ -251,6 +261,14 @@ mod tests {
             (
                 Machine { at_risk: vec!["run-u7.service is lost".to_owned()], ..good() },
                 "workload-at-risk",
+                Severity::Warning,
+            ),
+            (
+                Machine {
+                    without_rollback: vec!["web 1: it is half installed".to_owned()],
+                    ..good()
+                },
+                "no-rollback",
                 Severity::Warning,
             ),
             (waits(Word::PackagesBroken, false), "packages-broken", Severity::Warning),

@@ -59,6 +59,7 @@ mod testing {
             credential_denied: None,
             unusable_files: Vec::new(),
             kernel_left_out: None,
+            without_rollback: Vec::new(),
             at_risk: Vec::new(),
         }
     }

@@ -21,6 +21,8 @@ pub const DAY: Duration = Duration::from_secs(24 * 3600);
 pub enum Kind {
     /// A machine holds its slot for longer than expected.
     NotBack,
+    /// A maintainer script seems to hang.
+    Stalled,
     /// A group is halted.
     Halted,
     /// A machine has had no successful check for too long.
@@ -39,6 +41,7 @@ impl Kind {
     pub const fn title(self) -> &'static str {
         match self {
             Self::NotBack => "Not back",
+            Self::Stalled => "Script stalled",
             Self::Halted => "Halted",
             Self::Unchecked => "No successful check",
             Self::Security => "Security updates kept back",
@@ -80,18 +83,23 @@ pub fn troubles(
             .filter_map(|(group, view)| Some(halted(group, view.slots.halt.as_ref()?))),
     );
     for (id, machine) in &fleet.machines {
+        let name = &machine.record.name;
+        if let Some(text) = says(machine, |word| word == Word::ScriptStalled) {
+            found.push(Trouble { kind: Kind::Stalled, id, name, text, advice: None });
+        }
         // A machine that is being updated is expected to be silent, and does not check.
         if holders.get(id.as_str()).is_some_and(|(holder, _)| holder.overdue || !holder.by_hand()) {
             continue;
         }
-        let stuck = |word: Word| word.concern() == Concern::Now && word != Word::Halted;
+        let stuck = |word: Word| {
+            word.concern() == Concern::Now && ![Word::Halted, Word::ScriptStalled].contains(&word)
+        };
         let each = [
             (Kind::Unchecked, unchecked_after.and_then(|limit| unchecked(machine, now, limit))),
             (Kind::Security, says(machine, |word| word == Word::SecurityWaits)),
             (Kind::Stuck, says(machine, stuck)),
             (Kind::NotHeard, machine.silent_secs.map(|_| machine.sentence())),
         ];
-        let name = &machine.record.name;
         found.extend(each.into_iter().filter_map(|(kind, text)| {
             Some(Trouble { kind, id, name, text: text?, advice: None })
         }));

@@ -6,4 +6,5 @@ pub mod denied;
 pub mod old_kernels;
 pub mod plan;
 pub mod removal;
+pub mod stalled;
 pub mod unfinished;

@@ -27,6 +27,41 @@ impl Observed {
         self.new_failures(record).filter(pulled).map(|unit| unit.name.clone())
     }
 
+    /// Recorded units that have failed, and that are missed whether their state is `failed` or `inactive`.
+    #[must_use]
+    pub fn to_reset_before_rollback(&self, record: &Record) -> Vec<String> {
+        let recorded = record.units.iter().filter(|unit| unit.restore != Restore::No);
+        let now = recorded.filter_map(|unit| self.units.get(&unit.name));
+        let failed = now.filter(|unit| unit.active == "failed");
+        let always_on = failed.filter(|unit| unit.triggered_by.is_empty() && !unit.while_needed);
+        always_on.map(|unit| unit.name.clone()).collect()
+    }
+
+    /// The newly failed units that restoring does not start: the services that any client could start through a
+    /// socket or the bus, each after its sockets; and the others, such as jobs, which may be unsafe to run again.
+    #[must_use]
+    pub fn to_reset_after_rollback(&self, record: &Record) -> (Vec<String>, Vec<String>) {
+        let restored: Vec<String> = self.failed_at_boot(record).collect();
+        let failed = self.new_failures(record).filter(|unit| unit.active == "failed");
+        let left = failed.filter(|unit| !restored.contains(&unit.name));
+        let is_recorded = |name: &&String| {
+            record.units.iter().any(|unit| unit.name == **name && unit.restore != Restore::No)
+        };
+        let (mut on_demand, mut others) = (Vec::new(), Vec::new());
+        for unit in left {
+            let sockets =
+                unit.triggered_by.iter().filter(|by| by.rsplit('.').next() == Some("socket"));
+            let sockets: Vec<&String> = sockets.filter(is_recorded).collect();
+            if is_daemon(unit) && !(sockets.is_empty() && unit.bus_name.is_empty()) {
+                // A start limit fails the socket too, and systemd refuses to start it once its service runs.
+                on_demand.extend(sockets.into_iter().chain([&unit.name]).cloned());
+            } else {
+                others.push(unit.name.clone());
+            }
+        }
+        (on_demand, others)
+    }
+
     /// Units that fail now and did not before.
     pub fn new_failures<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Unit> + 'a {
         let known = |u: &Unit| {
@@ -39,6 +74,11 @@ impl Observed {
         };
         self.units.values().filter(move |u| u.failing() && !known(u))
     }
+}
+
+/// An instance may serve a single connection, and cannot start without it.
+fn is_daemon(unit: &Unit) -> bool {
+    unit.load == "loaded" && unit.service_type != "oneshot" && !unit.name.contains('@')
 }
 
 /// A job that a timer starts: it gets its next chance.
@@ -113,6 +153,34 @@ mod tests {
             };
             assert_eq!(now.failing(&record).len(), usize::from(counts), "{unit:?}");
         }
+    }
+
+    #[test]
+    fn a_rollback_resets_only_new_failures_and_starts_no_job() {
+        let unwanted = |name| Unit { wanted_by: Vec::new(), ..failed(name) };
+        let by_socket = |name| Unit { triggered_by: words(&["a.socket"]), ..unwanted(name) };
+        let before = [
+            by_socket("old.service"),
+            service("web.service"),
+            service("engine.service"),
+            service("a.socket"),
+        ];
+        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &named(&before), &[]);
+        let units = named(&[
+            by_socket("old.service"),
+            failed("web.service"),
+            by_socket("engine.service"),
+            failed("firewall.service"),
+            by_socket("ssh.service"),
+            by_socket("ssh@1.service"),
+            Unit { service_type: "oneshot".to_owned(), ..by_socket("job.service") },
+            Unit { load: "not-found".to_owned(), ..failed("removed.service") },
+        ]);
+        let now = Observed { units, ..Observed::default() };
+        assert_eq!(now.to_reset_before_rollback(&record), ["web.service"]);
+        let (on_demand, others) = now.to_reset_after_rollback(&record);
+        assert_eq!(on_demand, ["a.socket", "ssh.service"]);
+        assert_eq!(others, ["job.service", "removed.service", "ssh@1.service"]);
     }
 
     #[test]

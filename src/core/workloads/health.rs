@@ -68,6 +68,11 @@ pub struct Awaited {
 }
 
 impl HealthReport {
+    /// The system's units among `missing`. Names of containers, checks and users' units contain a space.
+    pub fn missing_units(&self) -> impl Iterator<Item = &String> {
+        self.missing.iter().filter(|name| !name.contains(' '))
+    }
+
     /// Nothing is wrong, and nothing is missing any more.
     #[must_use]
     pub fn healthy(&self) -> bool {

@@ -15,13 +15,13 @@ use crate::{
     core::{
         cycle::{event::Outcome, hook::Point},
         lock::semaphore::Views,
-        packages::plan::PlanId,
+        packages::{plan::PlanId, stalled::ScriptWatch},
         reboot::stale::Report,
     },
     daemon::{
         canary::{self, Told},
         hooks,
-        input::Input,
+        input::{Input, now},
         omaha::Omaha,
         publisher::Publisher,
     },
@@ -34,6 +34,9 @@ pub(super) const READY: Duration = Duration::from_secs(600);
 
 /// Between two looks at how far work has come.
 const LOOK: Duration = Duration::from_secs(1);
+
+/// The longest time between two samples of a maintainer script.
+const SCRIPT_POLL: Duration = Duration::from_secs(15);
 
 /// Between two tries to learn whether a member of etcd runs on this node.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
@@ -59,6 +62,8 @@ pub(super) struct Context {
     pub(super) pulling: Arc<Mutex<()>>,
     /// What hooks are told.
     pub(super) cycle: Cycle,
+    /// `packages.stalled_after`
+    pub(super) stalled_after: Duration,
     /// The groups this node is in.
     pub(super) groups: Vec<String>,
     /// Every group this node may hold a slot of.
@@ -134,10 +139,40 @@ impl Context {
             }
         };
         let done = tokio::select! {
-            done = work => done,
+            done = Box::pin(self.watching_scripts(executor, work)) => done,
             never = watch => never,
         };
         let _ = self.inputs.send(Input::Progress(None));
+        done
+    }
+
+    /// Does `work`, and meanwhile reports a maintainer script that seems to hang.
+    pub(super) async fn watching_scripts<T>(
+        &self,
+        executor: &ExecutorProxy<'_>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let poll = async {
+            let (mut watch, mut reported) = (None, None);
+            loop {
+                tokio::time::sleep((self.stalled_after / 4).min(SCRIPT_POLL)).await;
+                // An executor from before an upgrade lacks the method.
+                let Ok(answer) = executor.running_script().await else { continue };
+                let (script, now) = (serde_json::from_str(&answer).unwrap_or(None), now());
+                watch = script.map(|script| ScriptWatch::after(watch.take(), script, now));
+                let verdict =
+                    watch.as_ref().and_then(|watch| watch.verdict(self.stalled_after, now));
+                if verdict != reported {
+                    reported.clone_from(&verdict);
+                    let _ = self.inputs.send(Input::StalledScript(verdict));
+                }
+            }
+        };
+        let done = tokio::select! {
+            done = work => done,
+            never = poll => never,
+        };
+        let _ = self.inputs.send(Input::StalledScript(None));
         done
     }
 

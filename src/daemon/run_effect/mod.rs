@@ -33,6 +33,7 @@ use crate::{
             event::{Event, Outcome},
             gate,
             hook::Point,
+            reason,
             state::{Ended, Phase, State},
         },
         lock::{
@@ -45,7 +46,7 @@ use crate::{
     },
     dbus::{
         error::is_unknown_method,
-        executor::{ApplyReport, CheckReport, ExecutorProxy, UndoReport},
+        executor::{ApplyReport, CheckReport, ExecutorProxy, UndoAnswer, UndoReport},
     },
     observe::logging::chain,
 };
@@ -63,6 +64,8 @@ const HEALTH: Duration = Duration::from_secs(600);
 const CHECK: Duration = Duration::from_secs(1800);
 /// Deadline of restarting services.
 const RESTART: Duration = Duration::from_secs(900);
+/// How much of a rollback's notes `explain` shows.
+const NOTES_BYTES: usize = 380;
 
 /// Runs effects.
 #[derive(Debug)]
@@ -143,6 +146,7 @@ impl Runner {
             pull: !settings.containers.pulled().is_empty(),
             pulling: Arc::clone(&self.pulling),
             cycle: hooks::cycle(state),
+            stalled_after: settings.packages.stalled_after,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
         };
@@ -377,9 +381,13 @@ async fn undo(context: Context, plan: PlanId) -> Answer {
     } else {
         context.watched(&executor, &plan, executor.undo(plan.as_str())).await
     };
-    let report: UndoReport = parse(&answer.map_err(|error| said(&error))?)?;
+    let UndoAnswer { report, notes, log } = parse(&answer.map_err(|error| said(&error))?)?;
+    let notes = (!notes.is_empty()).then(|| {
+        let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
+        format!("an update was rolled back: {}{log}", reason::list(&notes, NOTES_BYTES))
+    });
     Ok(match report {
-        UndoReport::Undone => Outcome::Undone,
+        UndoReport::Undone => Outcome::Undone { notes },
         UndoReport::Impossible { reason } => Outcome::UndoImpossible(reason),
         UndoReport::Failed { reason } => Outcome::UndoFailed(reason),
     })

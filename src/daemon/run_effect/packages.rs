@@ -20,7 +20,8 @@ const LEAVES: Duration = Duration::from_secs(35);
 
 /// No deadline: what was begun is never given up half-way.
 pub(super) async fn repair(context: Context) -> Answer {
-    let repaired = context.executor().await?.repair().await;
+    let executor = context.executor().await?;
+    let repaired = context.watching_scripts(&executor, executor.repair()).await;
     repaired.map_err(|error| said(&error))?;
     evidence(context).await
 }

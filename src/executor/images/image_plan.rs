@@ -386,6 +386,8 @@ impl<'a> ImagePlan<'a> {
                 (false, true) => {}
                 (false, false) => return Err(ImageError::Away(self.image.version.clone())),
             }
+        } else if plans::result(layout, self.id, Way::Back)?.is_none() && !self.runs()? {
+            plans::set_result(layout, self.id, Way::Back, &Outcome::Complete)?;
         }
         // It is what the machine starts, whatever comes of the rest.
         if let Err(error) = plans::prune_systems(layout, self.id) {
@@ -406,7 +408,11 @@ impl<'a> ImagePlan<'a> {
             plans::set_result(layout, self.id, Way::There, &Outcome::Failed { reason })?;
         }
         self.have(bus, Verb::GiveUp).await?;
-        Ok(plans::set_result(layout, self.id, Way::Back, &Outcome::Complete)?)
+        // The slot is given up, so the reboot must follow. `confirm` writes the result if this fails.
+        if let Err(error) = plans::set_result(layout, self.id, Way::Back, &Outcome::Complete) {
+            tracing::warn!("the end of the rollback is not recorded: {}", chain(&error));
+        }
+        Ok(())
     }
 
     /// It may be tried again, though it was bad.

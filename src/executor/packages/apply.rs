@@ -100,9 +100,10 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
 /// # Errors
 /// When the transaction cannot be started or followed.
 pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
-    if let Err(error) = plans::load(run.layout, run.id) {
-        return Ok(unreadable(run.layout, run.id, &error));
-    }
+    let plan = match plans::load(run.layout, run.id) {
+        Ok(plan) => plan,
+        Err(error) => return Ok(unreadable(run.layout, run.id, &error)),
+    };
     if plans::is_gone_back_from(run.layout, run.id)? {
         let id = run.id.short();
         let reason = format!("plan {id} was undone; to try it again, stage it again");
@@ -110,7 +111,8 @@ pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
     }
     let report = run.to_its_end().await?.into();
     let ApplyReport::Failed { reason, .. } = report else { return Ok(report) };
-    let alone = faulty::recall(run.layout)?.is_in(&plans::load(run.layout, run.id)?);
+    // An unreadable list must not hide why the transaction failed. The group is halted then.
+    let alone = answered(faulty::recall(run.layout)).is_ok_and(|faulty| faulty.is_in(&plan));
     Ok(ApplyReport::Failed { reason, alone })
 }
 

@@ -256,7 +256,8 @@ pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
     if let Err(error) = plans::load(layout, id) {
         return Ok(apply::unreadable(layout, id, &error));
     }
-    let was_ordered = ordered(layout)?.as_ref() == Some(id);
+    // An error here matters only if the transaction has no result of its own.
+    let order = ordered(layout);
     if whose(layout)? == Whose::Ours {
         set_link(run, false).await?;
     }
@@ -264,7 +265,7 @@ pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
     let begun = plans::attempts(layout, id, Way::There)? > 0;
     Ok(match result {
         None if begun => refused_has_failed(run.to_its_end().await?),
-        None => unbegun(was_ordered),
+        None => unbegun(order?.as_ref() == Some(id)),
         Some(outcome) => refused_has_failed(outcome),
     })
 }

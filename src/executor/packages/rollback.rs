@@ -15,15 +15,10 @@ use crate::{
     core::packages::plan::{PackageChange, Plan},
     dbus::{
         error::Error,
-        executor::UndoReport,
+        executor::{UndoAnswer, UndoReport},
         rollback::{Change, RollbackPreview},
     },
-    executor::{
-        answer::{done, packages},
-        channel,
-        context::Context,
-        reboot::stale,
-    },
+    executor::{answer::packages, context::Context},
     observe::logging::chain,
 };
 
@@ -109,24 +104,21 @@ fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
 }
 
 /// Denies the plan's versions, rolls it back, and waits for the end. Idempotent.
-pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoReport, Error> {
+pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoAnswer, Error> {
     let Run { layout, id, .. } = *run;
     let denied_before = packages(faulty::recall(layout))?;
     let begun = packages(plans::is_gone_back_from(layout, id))?;
     if !begun
         && let Err(reason) = deny_if_possible(run).await.unwrap_or_else(|error| Err(chain(&error)))
     {
-        return Ok(UndoReport::Impossible { reason });
+        return Ok(UndoReport::Impossible { reason }.into());
     }
-    let report = done(undo::undo(run).await)?;
+    let report = undo::undo_and_reset_units(context, run).await?;
     if matches!(report, UndoReport::Impossible { .. }) {
         packages(faulty::remember(layout, &denied_before))?;
-    } else {
-        // The packages have changed, so an error here must not fail the rollback. `done` logs it.
-        let _ = done(channel::deny(&context.channel, layout, id));
-        let _ = done(stale::forget(context));
+        return Ok(report.into());
     }
-    Ok(report)
+    Ok(undo::finish(context, run, report))
 }
 
 /// Denies the versions before anything changes, unless the packages have changed during the drain.

@@ -226,6 +226,12 @@ pub async fn transact(
         Outcome::Refused { reason } if !first => Outcome::Failed { reason },
         outcome => outcome,
     };
+    let outcome = match (outcome, plans::log_pattern(layout, id, way)) {
+        (Outcome::Failed { reason }, Some(log)) => {
+            Outcome::Failed { reason: format!("{reason}; log: {log}") }
+        }
+        (outcome, _) => outcome,
+    };
     tracing::info!(plan = id.short(), ?way, ?outcome, "transaction ended");
     unfinished::note_own(layout).await;
     plans::set_result(layout, id, way, &outcome)?;

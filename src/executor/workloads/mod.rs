@@ -6,6 +6,7 @@ pub(super) mod bring_up;
 mod check;
 pub mod checks;
 pub(super) mod ends;
+pub(super) mod failed_units;
 pub(super) mod foreign_checks;
 pub(super) mod leftover;
 pub(super) mod look;

@@ -8,6 +8,7 @@ use super::{checks, look::look_closely, record_file, restore::down, users};
 use crate::{
     adapters::{accounts::Credentials, clock, containers, node, processes},
     core::{
+        cycle::reason,
         glob::any_matches,
         workloads::{
             check,
@@ -21,6 +22,9 @@ use crate::{
     },
     executor::{context::Context, error::WorkloadError},
 };
+
+/// The journal is read for this many failed units.
+const QUOTED_UNITS: usize = 5;
 
 /// What is still starting, the users' included, by the record if there is one.
 pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
@@ -86,12 +90,32 @@ pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
         all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
     }
     all.failing.extend(checks);
-    Ok(HealthReport {
+    let mut report = HealthReport {
         failing: all.failing,
         missing: all.missing,
         awaited: all.awaited,
         ..HealthReport::default()
-    })
+    };
+    quote_errors(context, &mut report).await;
+    Ok(report)
+}
+
+/// Adds their own errors to the sentences of the first failed units. These sentences move to the front, because
+/// a failure's reason has room for only a few.
+async fn quote_errors(context: &Context, report: &mut HealthReport) {
+    let units: Vec<String> = report.missing_units().take(QUOTED_UNITS).cloned().collect();
+    for unit in units.iter().rev() {
+        // The last lines of a unit that was stopped are no error.
+        let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
+        let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
+        let Some(index) = report.failing.iter().position(is_failure) else { continue };
+        let output = context.systemd.output_since_start(unit, reason::SEARCHED_LINES).await;
+        let error = reason::quote(&output.unwrap_or_default().lines().collect::<Vec<_>>());
+        if !error.is_empty() {
+            let sentence = report.failing.remove(index);
+            report.failing.insert(0, format!("{sentence}: {error}"));
+        }
+    }
 }
 
 /// What is wrong with the workloads of the system, or of the user whose process this is.

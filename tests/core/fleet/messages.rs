@@ -4,6 +4,7 @@ use jiff::{civil::time, tz::TimeZone};
 use lockkeeper::{
     config::notify::WebhookFormat,
     core::{
+        cycle::verdict::{Verdict, Word},
         fleet::{
             attention::DAY,
             messages::{
@@ -45,6 +46,18 @@ fn sent(outbox: &mut Outbox, fleet: &Fleet, wishes: Wishes, hours: i64) -> Vec<S
             .inspect(|_| outbox.delivered(Way::Mail))
     })
     .collect()
+}
+
+#[test]
+fn a_stalled_script_is_reported_once_although_its_machine_is_not_overdue() {
+    let (fleet, outbox) = (&mut Fleet::default(), &mut Outbox::default());
+    add(fleet, "a", |report| {
+        report.also = vec![Verdict::new(Word::ScriptStalled, "the postinst of db")];
+    });
+    web(fleet).slots.holders.push(holder("a", false));
+    assert_eq!(sent(outbox, fleet, URGENT, 0), ["Script stalled: a"]);
+    assert_eq!(sent(outbox, fleet, URGENT, 1), NONE);
+    assert_eq!(alarm(fleet, wall(NOON), None), "Script stalled: a");
 }
 
 #[test]

@@ -70,7 +70,9 @@ impl<'a> Files<'a> {
                 let _ = writeln!(&ready.log.file, "lockkeeper: {line}");
                 tracing::warn!("{line}");
             }
-            plans::set_rollback_notes(layout, &ready.plan.id, &report.notes)?;
+            if let Err(error) = plans::set_rollback_notes(layout, &ready.plan.id, &report.notes) {
+                tracing::warn!("the rollback's notes are only in its log: {}", chain(&error));
+            }
         }
         Ok(report.failures)
     }

@@ -98,7 +98,7 @@ pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
         files.discard();
         return Ok(Outcome::Complete);
     }
-    let said = faults::reasons(&ready.log.read()?);
+    let said = faults::reasons(&ready.log.read_for_errors());
     let said = if said.is_empty() { said } else { format!(" ({said})") };
     Ok(Outcome::Failed { reason: format!("{}{said}", left.join("; ")) })
 }

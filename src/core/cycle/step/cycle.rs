@@ -8,6 +8,7 @@ use crate::core::{
         blocker::{self, Blocker},
         gate,
         invariants::{MAX_APPLY_ORDERS, MAX_UNDO_ORDERS},
+        reason,
         state::{Cause, Denied, Ended, Job, LastCycle, Refused, Undone},
     },
     packages::choice::{Code, Objection},
@@ -260,7 +261,9 @@ impl Machine<'_> {
 
     fn undo_answered(&mut self, job: Job, orders: u32, outcome: Outcome) {
         match outcome {
-            Outcome::Undone => {
+            Outcome::Undone { notes } => {
+                self.state.rollback_notes =
+                    notes.map(|text| Verdict::new(Word::RollbackNotes, text).since(self.now.wall));
                 self.state.reboots.updated();
                 if let Some((job, ..)) = self.after_undo(true) {
                     self.go(Phase::Deciding { job });
@@ -303,7 +306,7 @@ impl Machine<'_> {
 
     fn not_undone(&mut self, why: &str) {
         if let Some((job, cause, reason, halted)) = self.after_undo(false) {
-            let reason = format!("{reason}; not rolled back: {why}");
+            let reason = reason::followed_by(&reason, "not rolled back", why);
             self.go(Phase::Failed { job, cause, reason, halted, healthy_since: None });
         }
     }
@@ -423,7 +426,10 @@ impl Machine<'_> {
             Some(undone) => {
                 // Stored in the job, so that the halt is still due after a reboot.
                 undone.halted &= !job.alone;
-                (format!("{}; rolled back, and then: {reason}", undone.reason), undone.halted)
+                (
+                    reason::followed_by(&undone.reason, "rolled back, and then", &reason),
+                    undone.halted,
+                )
             }
         };
         self.deny(&job, &reason);
@@ -435,7 +441,7 @@ impl Machine<'_> {
         // After a requested rollback, the executor denies the versions.
         if let Some(plan) = job.plan.as_ref().filter(|_| !job.rollback) {
             self.state.refused = None;
-            let denied = Denied { reason: reason.to_owned(), at: self.now.wall };
+            let denied = Denied { reason: reason::limit(reason), at: self.now.wall };
             self.state.denied.insert(plan.clone(), denied);
         }
     }

@@ -2,32 +2,51 @@
 //! take the node as it is?
 
 use super::{Machine, failed};
-use crate::core::cycle::{
-    gate,
-    state::{Accepted, Cause, Failure, Job, Phase},
+use crate::core::{
+    cycle::{
+        gate, reason,
+        state::{Accepted, Cause, Failure, Job, Phase},
+    },
+    workloads::health::HealthReport,
 };
 
+/// The part of a reason that may be spent on what ties the failure to the update.
+const TIES_BYTES: usize = 180;
+const NOT_THE_CAUSE: &str = ". It is the same after a reboot with the previous packages, so the update is not \
+                             the cause: this does not survive a reboot";
+
 impl Machine<'_> {
-    /// The node was not healthy in time. If the same was missing with the packages of the update and is
-    /// with those from before it, the update was not the cause, and may be tried again.
-    pub(super) fn unhealthy(&mut self, mut job: Job, failing: &[String], missing: Vec<String>) {
-        let reason = failing.join("; ");
-        if !is_innocent(&job, &missing) {
+    /// The node was not healthy in time. If the update was not the cause, it may be tried again.
+    pub(super) fn unhealthy(&mut self, mut job: Job, report: HealthReport) {
+        if !self.is_update_innocent(&job, &report.missing) {
+            let reason = health_reason(&report, "");
+            // A failure without a name cannot be compared after the rollback.
+            let all_named = report.failing.len() <= report.missing.len();
             if job.undone.is_none() {
-                job.missing = missing;
+                job.missing =
+                    if all_named && report.ties.is_empty() { report.missing } else { Vec::new() };
             }
             return self.fail(job, Cause::Health, reason);
         }
         if let Some(plan) = &job.plan {
             self.state.denied.remove(plan);
         }
-        let reason = format!(
-            "{reason}. It is the same with the packages from before, so the update is not the cause: \
-             this does not survive a reboot"
-        );
+        let reason = health_reason(&report, NOT_THE_CAUSE);
         // The group is halted for another reason so far.
         let halted = false;
         self.go(Phase::Failed { job, cause: Cause::Health, reason, halted, healthy_since: None });
+    }
+
+    /// Whether everything that was missing with the update is also missing in a fresh boot after an exact
+    /// rollback. Without that boot, it may be a leftover of the update.
+    fn is_update_innocent(&self, job: &Job, missing: &[String]) -> bool {
+        // A rollback clears the list of reboots.
+        let rebooted = self.state.reboots.last.is_some();
+        job.undone.as_ref().is_some_and(|undone| undone.complete && undone.cause == Cause::Health)
+            && self.state.rollback_notes.is_none()
+            && rebooted
+            && !job.missing.is_empty()
+            && job.missing.iter().all(|name| missing.contains(name))
     }
 
     /// Packages have failed by themselves. The next set leaves them out, so nobody is halted for them; but the
@@ -86,12 +105,13 @@ impl Machine<'_> {
     }
 }
 
-/// Everything that was missing with the update is missing without it.
-fn is_innocent(job: &Job, missing: &[String]) -> bool {
-    let undone = job.undone.as_ref();
-    undone.is_some_and(|undone| undone.complete && undone.cause == Cause::Health)
-        && !job.missing.is_empty()
-        && job.missing.iter().all(|name| missing.contains(name))
+/// The first failures, their ties to the update, where the first unit's log is, and the `conclusion`.
+fn health_reason(report: &HealthReport, conclusion: &str) -> String {
+    let ties = (!report.ties.is_empty()).then(|| reason::list(&report.ties, TIES_BYTES));
+    let log = report.missing_units().next().map(|unit| format!("log: journalctl -u {unit}"));
+    let end =
+        ties.iter().chain(&log).flat_map(|clause| ["; ", clause]).collect::<String>() + conclusion;
+    reason::list(&report.failing, reason::MAX_BYTES.saturating_sub(end.len())) + &end
 }
 
 /// The same where a reboot has come in between.

@@ -202,7 +202,10 @@ impl<'a> Machine<'a> {
     /// Goes to another phase; its effect is due. What a check asked before the slot came sees of a
     /// node that the cycle changes is nothing to go by, so its answer is not awaited any more.
     fn go(&mut self, phase: Phase) {
-        let phase = or_what_it_was_to_cure(phase);
+        let mut phase = or_what_it_was_to_cure(phase);
+        if let Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } = &mut phase {
+            *reason = super::reason::limit(reason);
+        }
         if phase.held().is_some() {
             self.state.supply.task = SupplyTask::Idle;
         }

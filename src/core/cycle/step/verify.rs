@@ -33,9 +33,8 @@ impl Machine<'_> {
         if job.accepted.is_some() {
             return self.go(Phase::Confirming { job });
         }
-        let (healthy, HealthReport { failing, missing, ties, awaited }) =
-            (report.healthy(), report);
-        self.state.patience.look(awaited, self.now.mono);
+        let (healthy, failing) = (report.healthy(), report.failing.clone());
+        self.state.patience.look(report.awaited.clone(), self.now.mono);
         let used = self.state.patience.used(self.state.entered.mono, self.now.mono);
         if healthy {
             let since = healthy_since.unwrap_or(self.now.mono);
@@ -44,7 +43,7 @@ impl Machine<'_> {
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
         } else if self.state.patience.awaited.is_empty() && used >= self.policy.verify_timeout {
-            return self.unhealthy(job, &[failing, ties].concat(), missing);
+            return self.unhealthy(job, report);
         } else {
             self.state.phase = Phase::Verifying { job, healthy_since: None, failing };
         }

@@ -28,6 +28,8 @@ pub struct Reported {
     /// The start of each group's halt.
     halts: BTreeMap<String, Timestamp>,
     unchecked: BTreeSet<String>,
+    /// Node ids of machines with a stalled maintainer script.
+    stalled: BTreeSet<String>,
 }
 
 impl Reported {
@@ -53,12 +55,20 @@ impl Reported {
             .collect();
         let known = |id: &str| self.unchecked.contains(id) || self.missing.contains_key(id);
         let unchecked: Vec<_> = of(Kind::Unchecked).filter(|machine| !known(machine.id)).collect();
+        let stalled: Vec<_> =
+            of(Kind::Stalled).filter(|machine| !self.stalled.contains(machine.id)).collect();
 
         let back = self.back(fleet, now);
         self.missing.extend(late.iter().map(|late| (late.id.to_owned(), late.name.to_owned())));
         self.halts = halts;
         self.unchecked = of(Kind::Unchecked).map(|machine| machine.id.to_owned()).collect();
-        let each = [("not-back", late), ("halted", halted), ("unchecked", unchecked)];
+        self.stalled = of(Kind::Stalled).map(|machine| machine.id.to_owned()).collect();
+        let each = [
+            ("not-back", late),
+            ("script-stalled", stalled),
+            ("halted", halted),
+            ("unchecked", unchecked),
+        ];
         each.into_iter()
             .filter_map(|(event, troubles)| message(event, &troubles, now))
             .chain(back)
@@ -104,7 +114,7 @@ pub fn alarm(fleet: &Fleet, now: Timestamp, unchecked_after: Option<Duration>) -
     let halt = |group: &str| fleet.groups.get(group)?.slots.halt.as_ref();
     let urgent =
         troubles(fleet, now, unchecked_after).into_iter().filter(|trouble| match trouble.kind {
-            Kind::NotBack | Kind::Unchecked => true,
+            Kind::NotBack | Kind::Stalled | Kind::Unchecked => true,
             Kind::Halted => !halt(trouble.id).is_some_and(Halt::is_deliberate),
             Kind::Security | Kind::Stuck | Kind::NotHeard => false,
         });

@@ -1,0 +1,142 @@
+//! The reason of a failure: short enough to read in `status` or a message, with the failing program's own error.
+
+use crate::core::fleet::text::{cut, one_line};
+
+/// The longest reason: five lines of 100 characters.
+pub const MAX_BYTES: usize = 500;
+/// When two reasons are joined, the first keeps at least this much.
+const FIRST_REASON_BYTES: usize = 300;
+/// Room for the last clause of a reason, which names the log.
+const LOG_BYTES: usize = 80;
+/// The longest quote of a program's output, and of one line in it.
+const QUOTE_BYTES: usize = 240;
+const LINE_BYTES: usize = 200;
+const QUOTED_LINES: usize = 4;
+/// Only the end of a program's output is searched for its error.
+pub const SEARCHED_LINES: usize = 40;
+
+/// A line with one of these is the error, and needs no context.
+const FATAL_MARKS: [&str; 5] = ["[emerg]", "[crit]", "fatal:", "panic:", "panicked at"];
+const ERROR_MARKS: [&str; 6] = ["error", "fatal", "cannot", "can't", "could not", "invalid"];
+/// How the lines begin with which init tools report that another program has failed.
+const INIT_TOOL_LINES: [&str; 4] =
+    ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
+
+/// `reason` on one line of at most [`MAX_BYTES`].
+#[must_use]
+pub fn limit(reason: &str) -> String {
+    shorten(&one_line(reason), MAX_BYTES)
+}
+
+/// `first; link: second`, within the limit, and without the clauses of `second` that `first` has already.
+#[must_use]
+pub fn followed_by(first: &str, link: &str, second: &str) -> String {
+    let is_new = |clause: &&str| !first.split("; ").any(|known| known == *clause);
+    let new: Vec<&str> = second.split("; ").filter(is_new).collect();
+    let second = if new.is_empty() { "the same".to_owned() } else { new.join("; ") };
+    let room = MAX_BYTES.saturating_sub(link.len() + "; : ".len());
+    let first = shorten(first, room.saturating_sub(second.len()).max(FIRST_REASON_BYTES));
+    format!("{first}; {link}: {}", shorten(&second, room.saturating_sub(first.len())))
+}
+
+/// The first distinct `sentences` that fit into `max_bytes`, at least one, and a count of the others.
+#[must_use]
+pub fn list(sentences: &[String], max_bytes: usize) -> String {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut distinct = sentences.iter().filter(|sentence| seen.insert(*sentence)).peekable();
+    let room = max_bytes.saturating_sub("; and 9999 more".len());
+    let mut text = distinct.next().map(|first| shorten(first, room)).unwrap_or_default();
+    while let Some(next) = distinct.next_if(|next| text.len() + 2 + next.len() <= room) {
+        text = format!("{text}; {next}");
+    }
+    match distinct.count() {
+        0 => text,
+        more => format!("{text}; and {more} more"),
+    }
+}
+
+/// Cuts out the middle. A unit's error is in the first clause of a reason, and a script's error is at the end,
+/// before the log.
+fn shorten(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
+        return text.to_owned();
+    }
+    let first_clause = text.find("; ").map(|end| end + "; …".len());
+    let first_clause = first_clause.filter(|bytes| bytes + LOG_BYTES <= max_bytes);
+    let head = cut(text, first_clause.unwrap_or_default().max(max_bytes / 4));
+    let tail_start = text.len() - max_bytes.saturating_sub(head.len());
+    let tail = (tail_start..=text.len()).find_map(|start| text.get(start..));
+    format!("{head}{}", tail.unwrap_or_default())
+}
+
+/// The lines of a failed program's `output` that say why it failed; empty if it printed nothing.
+///
+/// That is its fatal error if it marks one, and otherwise its first error and its last lines.
+#[must_use]
+pub fn quote(output: &[&str]) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    let mut in_unit_status = false;
+    for line in &output[output.len().saturating_sub(SEARCHED_LINES)..] {
+        // `systemctl status` prints a heading and an indented table before the unit's journal.
+        in_unit_status =
+            line.starts_with(['×', '●', '○']) || (in_unit_status && line.starts_with(' '));
+        let message = message(line).filter(|message| !in_unit_status && !lines.contains(message));
+        lines.extend(message);
+    }
+    let has =
+        |line: &str, marks: &[&str]| marks.iter().any(|mark| line.to_lowercase().contains(mark));
+    if let Some(fatal) = lines.iter().rfind(|line| has(line, &FATAL_MARKS)) {
+        return fatal.clone();
+    }
+    let error = lines.iter().position(|line| has(line, &ERROR_MARKS));
+    let (mut chosen, mut bytes) = (Vec::new(), 0);
+    for index in
+        error.into_iter().chain((0..lines.len()).rev().filter(|index| Some(*index) != error))
+    {
+        bytes += lines[index].len() + 2;
+        if bytes > QUOTE_BYTES || chosen.len() == QUOTED_LINES {
+            break;
+        }
+        chosen.push(index);
+    }
+    chosen.sort_unstable();
+    chosen.iter().map(|index| lines[*index].as_str()).collect::<Vec<_>>().join("; ")
+}
+
+/// A line without timestamps and terminal controls. `None` if it is empty, or from systemd or its tools.
+fn message(line: &str) -> Option<String> {
+    let line = line.trim().rsplit('\r').next()?;
+    let mut text = match journal_entry(line) {
+        Some((program, _)) if program.starts_with("systemd[") => return None,
+        Some((_, text)) => text,
+        None => line,
+    };
+    let is_time = |word: &str| {
+        word.len() >= 8
+            && word.contains(['/', ':', '-'])
+            && word.bytes().all(|byte| byte.is_ascii_digit() || b"/:-.+TZ".contains(&byte))
+    };
+    while let Some((_, rest)) = text.split_once(' ').filter(|(word, _)| is_time(word)) {
+        text = rest;
+    }
+    // nginx's `PID#TID:` would make each repetition of its error differ.
+    let is_process = |word: &str| {
+        let ids = word.strip_suffix(':').and_then(|word| word.split_once('#'));
+        ids.is_some_and(|(pid, tid)| pid.parse::<u32>().is_ok() && tid.parse::<u32>().is_ok())
+    };
+    let words: Vec<&str> = text.split(' ').filter(|word| !is_process(word)).collect();
+    let text: String = words.join(" ").chars().filter(|letter| !letter.is_control()).collect();
+    let is_noise = text.is_empty() || INIT_TOOL_LINES.iter().any(|start| text.starts_with(start));
+    (!is_noise).then(|| cut(&text, LINE_BYTES))
+}
+
+/// Program and text of `Dec 26 01:15:48 host nginx[410]: text`.
+fn journal_entry(line: &str) -> Option<(&str, &str)> {
+    let (head, text) = line.split_once("]: ")?;
+    match head.split(' ').collect::<Vec<_>>()[..] {
+        [_month, _day, time, _host, program] if time.matches(':').count() == 2 => {
+            Some((program, text))
+        }
+        _ => None,
+    }
+}
