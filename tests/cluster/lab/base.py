@@ -9,10 +9,13 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+
+from . import host
 
 CACHE = Path(os.environ.get("LOCKKEEPER_LAB_CACHE", "/var/cache/lockkeeper-lab"))
 # The Debian that nodes are of, where a scenario asks for no other: `make test-next` has its own.
@@ -42,6 +45,25 @@ PACKAGES = {
 SUITES = {"pacemaker": "bookworm"}
 PACKAGES["testing"] = PACKAGES["trixie"]
 
+WEB_SERVER = """
+    apt attr ca-certificates curl dbus gpgv iproute2 libcap2-bin libpam-systemd nginx openssh-server procps redis-server
+    systemd systemd-sysv tzdata
+"""
+SERVER = f"""{WEB_SERVER}
+    bind9-dnsutils cron git gnupg iputils-ping less locales logrotate man-db nftables postgresql python3 rsync rsyslog sudo
+    udev vim wget xz-utils
+"""
+CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
+# These are built without the archives for updates and security, so that Debian has real updates for them.
+OUTDATED = {
+    "web-server": ("bookworm", WEB_SERVER),
+    "server-12": ("bookworm", SERVER),
+    "server-13": ("trixie", SERVER),
+    "census": ("bookworm", CENSUS),
+}
+for _kind, (_suite, _packages) in OUTDATED.items():
+    SUITES[_kind], PACKAGES[_kind] = _suite, _packages
+
 
 def base(say: Callable[[str], None], kind: str = SUITE) -> Path:
     """The directory of a kind of base, built if it is not there yet (about a minute)."""
@@ -50,21 +72,28 @@ def base(say: Callable[[str], None], kind: str = SUITE) -> Path:
     recipe = " ".join([suite, *packages])
     target = CACHE / f"{suite}-{hashlib.sha256(recipe.encode()).hexdigest()[:12]}"
     CACHE.mkdir(parents=True, exist_ok=True)
-    with open(CACHE / ".lock", "w", encoding="ascii") as lock:
+    with open(f"{target}.lock", "w", encoding="ascii") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.is_dir():
-            _build(target, suite, packages, say)
+            mirror = debian_archive() if kind in OUTDATED else os.environ.get("LOCKKEEPER_LAB_MIRROR")
+            _build(target, suite, packages, mirror, say)
     return target
 
 
-def _build(target: Path, suite: str, packages: list[str], say: Callable[[str], None]) -> None:
+def debian_archive(label: str = "Debian") -> str:
+    """The address of Debian's archive with this label, as the host's apt knows it."""
+    if label == "Debian" and (mirror := os.environ.get("LOCKKEEPER_LAB_MIRROR")):
+        return mirror
+    return host.command(Path(__file__).parents[3] / "scripts/debian-archive", label).stdout.strip()
+
+
+def _build(target: Path, suite: str, packages: list[str], mirror: str | None, say: Callable[[str], None]) -> None:
     say(f"building the base system ({suite}, {len(packages)} packages named) in {target}")
     partial = target.with_suffix(".partial")
     shutil.rmtree(partial, ignore_errors=True)
     args = ["mmdebstrap", "--variant=minbase", "--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", suite, str(partial)]
     if suite == "testing":  # its index is good for a week, and a mirror may be older
         args.insert(1, '--aptopt=Acquire::Check-Valid-Until "false"')
-    mirror = os.environ.get("LOCKKEEPER_LAB_MIRROR")
     if suite == "bullseye":  # its index has expired; scripts/test-oldest names the mirror
         args[1:1] = ['--aptopt=Acquire::Check-Valid-Until "false"', '--aptopt=APT::Default-Release "bullseye"']
         args += [f"deb {mirror} {name} main" for name in (suite, "bookworm")]

@@ -16,6 +16,7 @@ import os
 import shutil
 import threading
 import time
+from collections.abc import Iterable
 from email.utils import formatdate
 from pathlib import Path
 
@@ -142,6 +143,13 @@ class Repo:
     def add(self, deb: Path) -> None:
         """Takes in a ready-made package; `publish` offers it."""
         shutil.copy(deb, self._tree / "pool" / deb.name)
+
+    def replace_all(self, debs: Iterable[Path]) -> None:
+        """Drops all packages, and takes in these instead; `publish` offers them."""
+        for deb in (self._tree / "pool").iterdir():
+            deb.unlink()
+        for deb in debs:
+            (self._tree / "pool" / deb.name).symlink_to(deb)
 
     def stanza(self, deb: Path) -> str:
         """A package's entry in an index."""
