@@ -102,7 +102,9 @@ class Server:
 
         def ended() -> dict | None:
             state = self.node.state()
-            assert state["phase"]["is"] != "failed", state["phase"]["reason"]
+            phase = state["phase"]
+            # An unhealthy node also passes through this phase on its way to the rollback.
+            assert not (phase["is"] == "failed" and phase["job"].get("undone")), phase["reason"]
             return self.node.status()["last_cycle"] if state["last"] != self._last_cycle else None
 
         last = until("the cycle ends", ended, CYCLE_TIMEOUT, 0.3, self.node.explain)
