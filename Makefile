@@ -98,9 +98,10 @@ bench-lock: deps
 bench-page: deps $(HUB_DEB)
 	benches/page --deb $(HUB_DEB)
 
-## bench-packages: what a check and an update cost, beside apt-get and unattended-upgrade
+## bench-packages: what a check and an update cost, beside apt-get and unattended-upgrade; and a rollback of real packages
 bench-packages: deps
 	$(SUDO) env "PATH=$$PATH" benches/packages
+	$(SUDO) env "PATH=$$PATH" benches/rollback
 
 ## bench-restore: how soon after a reboot all containers are healthy, beside Docker's own restart policy
 bench-restore: deps $(DEB)

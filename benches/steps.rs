@@ -1,5 +1,5 @@
 //! One verb of the agent or the executor in a process of its own, on the machine it runs on: what
-//! `benches/packages` and `benches/images` measure.
+//! `benches/packages`, `benches/rollback` and `benches/images` measure.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -85,12 +85,13 @@ async fn step(layout: &Layout, args: &[&str]) -> Result<String, String> {
             let done = stage(layout, &plan(id)?, WithoutWayBack::Allow).await;
             done.map(|()| "staged".to_owned()).map_err(|error| error.to_string())
         }
-        ["apply", id] => {
+        [verb @ ("apply" | "roll-back"), id] => {
             let id = plan(id)?;
-            let counted = plans::count_attempts(layout, &id, Way::There, 1);
+            let way = if *verb == "apply" { Way::There } else { Way::Back };
+            let counted = plans::count_attempts(layout, &id, way, 1);
             counted.map_err(|error| error.to_string())?;
-            match transact(layout, &id, Way::There, Duration::ZERO).await {
-                Ok(Outcome::Complete) => Ok("applied".to_owned()),
+            match transact(layout, &id, way, Duration::ZERO).await {
+                Ok(Outcome::Complete) => Ok("complete".to_owned()),
                 other => Err(format!("{other:?}")),
             }
         }
