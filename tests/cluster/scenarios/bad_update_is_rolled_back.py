@@ -4,6 +4,7 @@ again; the others never do. An admin can let it be tried again, and it waits for
 one and `resume` all go on.
 """
 
+from lab import machine_state
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -11,14 +12,13 @@ from lab.wait import always, until
 
 GOOD = {"lab-tool": Kind.PLAIN, "lab-app": Kind.SERVICE, "lab-kernel": Kind.REBOOT}
 BAD = GOOD | {"lab-app": Kind.BAD_SERVICE}
-PACKAGES = "dpkg-query -W -f '${db:Status-Abbrev} ${Package} ${Version}\\n'; apt-mark showauto"
 
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     nodes = lab.fleet(GOOD, containers=False)
     each(nodes, lambda node: lab.configure(node, verify_timeout="15s"))
-    before = {node.name: node.script(PACKAGES) for node in nodes}
+    before = {node.name: machine_state.capture(node) for node in nodes}
     with lab.observe(nodes) as observer:
         lab.offer("2.0", BAD)
         halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 120, 0.3)
@@ -28,8 +28,7 @@ def scenario(lab: Lab) -> None:
         assert "lab-app 2.0, which this update has installed" in halt["reason"], halt
         until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 150, 0.3)
         assert on(first, "1.0", GOOD), first.versions(GOOD)
-        after = first.script(PACKAGES)
-        assert after == before[first.name], f"not as before:\n{after}"
+        before[first.name].assert_restored()
         assert first.run("systemctl", "is-active", "lab-app.service").stdout.strip() == "active"
         # The next check is offered the same again.
         until("it says why not", lambda: "lab-app" in first.rebootctl("explain").stdout, 30, 0.3)

@@ -7,7 +7,7 @@ interrupted neither by an undo nor by a reboot, also when something else has fai
 import json
 from collections.abc import Callable
 
-from lab import etcd, pacemaker
+from lab import etcd, machine_state, pacemaker
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -43,8 +43,10 @@ def scenario(lab: Lab) -> None:
         assert node.run("systemctl", "is-active", "srv-shared.mount", check=False).stdout.strip() == "inactive"
         assert "shop-db.service is not running" not in node.journal("-u", "lockkeeper*"), "it was missed"
 
+    before = {node.name: machine_state.capture(node) for node in nodes}
     lab.offer("3.0", BAD)
     watch(lab, nodes, "it has failed at one node, which is as before", lambda: rolled_back(lab, nodes, "2.0"))
+    before[lab.etcd.slots()["halt"]["by"]].assert_restored()
     for node in nodes:
         copies = node.read("/var/lib/copy").split()
         assert copies == ["begun", "done"] * (len(copies) // 2), f"a copy was interrupted on {node.name}: {copies}"

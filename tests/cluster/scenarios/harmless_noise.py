@@ -3,7 +3,7 @@ that come late, what always failed, what always restarts, and people who stop, r
 lockkeeper watches. Of a bad one among the same noise the halt names the cause, and nothing else.
 """
 
-from lab import workloads
+from lab import machine_state, workloads
 from lab.fleet import Lab
 from lab.node import Node
 from lab.repo import Kind
@@ -90,11 +90,13 @@ def scenario(lab: Lab) -> None:
 
     lab.say("kept; now a bad one among the same noise")
     lab.configure(node, verify_timeout="45s", settle="5s")
+    before = machine_state.capture(node)
     lab.offer("3.0", KERNEL | {APP: Kind.BAD_SERVICE})
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 180, 0.3)
     lab.say(f"halted: {halt['reason']}")
     assert halt["reason"].startswith(f"{APP}.service is failed (exit-code); {APP} 3.0, which"), halt
     until("it is undone, and the slot given back", lambda: lab.at_rest() and node.phase() == "steady", 120, 0.3)
+    before.assert_restored()
     assert node.versions([*KERNEL, APP]) == {"lab-kernel": "2.0", APP: "1.0"}, node.versions([*KERNEL, APP])
     judge(node)
 

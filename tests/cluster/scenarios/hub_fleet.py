@@ -4,7 +4,7 @@ them keeps all from an update until any of them resumes, and an update that fail
 
 import shutil
 
-from lab import etcd, workloads
+from lab import etcd, machine_state, workloads
 from lab.cli import hub_of
 from lab.fleet import Lab, each, on
 from lab.node import Node
@@ -69,12 +69,14 @@ def scenario(lab: Lab) -> None:
     order = one_at_a_time(webs, "1.1")
     lab.say(f"one after another, two of them clones: {', '.join(order)}")
 
+    before = {node.name: machine_state.capture(node) for node in webs}
     lab.offer("2.0", BAD)
     halt = until("the group is halted", lambda: webs[0].status()["locks"][0]["halt"], 90, 0.3)
     lab.say(f"halted by {halt['by']}: {halt['reason']}")
     first = next(node for node in webs if node.name == halt["by"])
     others = [node for node in webs if node is not first]
     until("it is back on 1.1", lambda: first.phase() == "steady" and on(first, "1.1", SET), 90)
+    before[first.name].assert_restored()
     nobody_begins(lab, others, "1.1")
     lab.offer("2.1", SET)
     each(others, Node.look)

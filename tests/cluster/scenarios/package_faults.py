@@ -4,6 +4,7 @@ with nothing half-installed, and says why. When the trouble is over, it goes on 
 
 import json
 
+from lab import machine_state
 from lab.fleet import CONFIG, Lab, on
 from lab.node import Node
 from lab.wait import until
@@ -302,9 +303,11 @@ def full_at_unpack(case: Case) -> None:
     """The file system that a package is unpacked to runs full: undone, and denied."""
     place = "/usr/share/lab-b"
     case.node.script(f"cp -a {place} /run/lab-b; mount -t tmpfs -o size=300k tmpfs {place}; cp -a /run/lab-b/. {place}/")
+    before = machine_state.capture(case.node)
     case.offer(ballast=500_000)
     case.check()
     reason = case.rolled_back()
+    before.assert_restored()
     assert "No space left on device" in reason, reason
     case.node.script(f"umount {place}")
     case.number += 1

@@ -6,7 +6,7 @@ on. If a service does not come up again the update is undone. A container engine
 import json
 import re
 
-from lab import workloads
+from lab import machine_state, workloads
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.wait import until
@@ -59,10 +59,12 @@ def scenario(lab: Lab) -> None:
     stale = json.loads(node.rebootctl("stale", "--json").stdout)
     assert [unit["name"] for unit in stale["units"] if unit["fate"] != "leave"] == [], stale
 
+    before = machine_state.capture(node)
     publish(lab, node, "3.0", bad=True)
     until("the update is undone", lambda: node.state().get("denied") and on(node, "2.0", ["lab-lib"]), 120, 0.3)
     until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 120, 0.3)
     assert "lab-library.service" in json.dumps(node.state()["denied"]), node.state()["denied"]
+    before.assert_restored()
     assert all(pids(node).values()), pids(node)
     assert node.boot_id == boot, "it rebooted"
     node.rebootctl("resume")

@@ -4,6 +4,7 @@ does not come. A kernel that has no room in /boot stays behind by itself. Update
 of their own. A bad update is undone, its kernel included.
 """
 
+from lab import machine_state
 from lab.fleet import Lab, each
 from lab.node import BOOT_ID, Node
 from lab.repo import Kind
@@ -104,6 +105,7 @@ def bad(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     """A service that does not come up takes the new kernel back with it."""
     node.run("systemctl", "stop", "lockkeeperd.service")
     node.script(f"rm {FULL}")
+    before = machine_state.capture(node)
     ubuntu.service("app", "1.1", "-security", Kind.BAD_SERVICE)
     ubuntu.publish()
     boot = node.boot_id
@@ -111,6 +113,7 @@ def bad(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     until("it is undone", lambda: node.state().get("denied") and node.phase() == "steady", 120, 0.3, node.explain)
     assert node.boot_id != boot, "the new kernel was never started"
     assert versions(node, "app", "htop") == ["1.0", "1.3"] and kernels(node) == {50, 51}, kernels(node)
+    before.assert_restored()
     assert node.run("systemctl", "is-active", "app.service").stdout.strip() == "active"
     assert "cannot be linked" not in node.journal("-u", "lockkeeper-executor"), "the rollback was copied"
     lab.say(f"{node.name}: the bad update is undone, its kernel included")
