@@ -200,7 +200,7 @@ async fn what_maintainer_scripts_have_done_is_undone() {
         .conffile("etc/web/moved", "1")
         .file("usr/share/web/docs/page", b"1")
         // The previous version must not meet the new configuration.
-        .script("postinst", "[ ! -e /etc/web/new ] && [ ! -e /etc/web/generated/file ]");
+        .script("postinst", "for new in new generated/file conf.d/extra; do [ ! -e /etc/web/$new ] || : > /met; done");
     let other =
         Package::new("other", "1").file("usr/bin/taken", b"other").file("usr/bin/hidden", b"other");
     let (archive, system) = system_with(&[old, other]);
@@ -223,6 +223,7 @@ async fn what_maintainer_scripts_have_done_is_undone() {
         );
     let extra = Package::new("extra", "2")
         .conffile("etc/extra", "2")
+        .conffile("etc/web/conf.d/extra", "2")
         .script("postrm", "[ $1 != purge ] || : > /purged");
     let plan = update_to(&archive, &system, &[new, extra]).await;
     // dpkg creates these when it first needs them.
@@ -275,6 +276,52 @@ async fn what_others_change_after_the_update_stays_and_is_reported() {
 }
 
 #[tokio::test]
+async fn a_later_edit_in_a_new_directory_and_a_file_that_another_package_has_taken_over_stay() {
+    let app = |version: &str| Package::new("app", version).file("usr/bin/tool", version.as_bytes());
+    let regenerate = |line: &str| format!("echo {line} > /etc/pam.d/common-auth");
+    let (archive, system) = system_with(&[
+        app("1").script("postinst", &format!("mkdir -p /etc/pam.d; {}", regenerate("old")))
+    ]);
+    let new = app("2").file("opt/app/conf/site", b"2").script("postinst", &regenerate("new"));
+    let plan = update_to(&archive, &system, &[new]).await;
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    system.write("opt/app/conf/site", "mine");
+    let later = Package::new("later", "1").field("Replaces", "app").file("usr/bin/tool", b"later");
+    archive.publish(&[later.script("postinst", &regenerate("new later"))]);
+    system.apt(&["update"]);
+    system.apt(&["install", "later"]);
+
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!(
+        ["opt/app/conf/site", "usr/bin/tool"].map(|path| system.read(path)),
+        ["mine", "later"]
+    );
+    assert_eq!(run(system.dpkg().args(["-S", "/usr/bin/tool"])), "later: /usr/bin/tool\n");
+    assert_eq!(system.read("etc/pam.d/common-auth"), "old\n", "it names the new version's module");
+}
+
+#[tokio::test]
+async fn a_directory_that_the_update_made_a_link_is_restored_unless_data_has_moved() {
+    let old = Package::new("app", "1")
+        .file("usr/share/app/js/lib", b"bundled")
+        .file("var/lib/app/shipped", b"1");
+    let (archive, system) =
+        system_with(&[old, Package::new("js", "1").file("usr/share/js/lib", b"shared")]);
+    system.write("var/lib/app/data", "rows");
+    let postinst = "rm -rf /usr/share/app/js; ln -s ../js /usr/share/app/js
+                    mv /var/lib/app /var/lib/app2; ln -s app2 /var/lib/app";
+    let plan =
+        update_to(&archive, &system, &[Package::new("app", "2").script("postinst", postinst)])
+            .await;
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    let paths =
+        ["usr/share/app/js/lib", "usr/share/js/lib", "var/lib/app/data", "var/lib/app/shipped"];
+    assert_eq!(paths.map(|path| system.read(path)), ["bundled", "shared", "rows", "1"]);
+    assert!(notes(&system, &plan).contains("the update has moved /var/lib/app to /var/lib/app2"));
+}
+
+#[tokio::test]
 async fn new_accounts_stay_only_if_they_own_files_and_data_is_not_touched() {
     let (archive, system) = system_with(&[Package::new("db", "1")]);
     system.write("etc/shadow", "root:old\n");
@@ -322,17 +369,21 @@ async fn a_directory_that_became_a_link_is_not_written_through() {
 async fn after_a_power_cut_later_changes_are_told_from_those_of_the_update() {
     let (archive, system) = system_with(&[web("1")]);
     let plan = update_to(&archive, &system, &[web("2")]).await;
+    system.write("etc/sudoers.d/guest", "");
     let before = state(&system);
     let directory = system.layout.plan(&plan.id);
-    for (hours_ago, differences) in [(0, &[][..]), (1, &["etc/created"][..])] {
+    for (is_later, differences) in
+        [(false, &[][..]), (true, &["etc/created", "etc/sudoers.d/guest"][..])]
+    {
         assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-        // The power failed before the result was recorded, so long ago. Only one file is newer than that.
+        // The power failed before the result was recorded.
         fs::remove_file(directory.join("back/state/after.json")).unwrap();
-        let newest = system.root().join("etc/created");
-        fs::write(&newest, "by the update, or by a person").unwrap();
-        if hours_ago > 0 {
-            age_transaction(&system, &directory.join("apply.log"), &newest).await;
+        let created = system.root().join("etc/created");
+        fs::write(&created, "by the update").unwrap();
+        if is_later {
+            age_transaction(&system, &directory.join("apply.log"), &created).await;
         }
+        fs::remove_file(system.root().join("etc/sudoers.d/guest")).unwrap();
         assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
         assert_differences(&system, &before, differences);
         for way in [Way::There, Way::Back] {

@@ -371,7 +371,7 @@ async fn a_new_kernel_goes_unless_it_runs() {
             needs(&part("image"), &part("modules")),
             needs(&part("modules"), &part("main-modules-zfs")),
             needs(&part("main-modules-zfs"), "zfs-lab"),
-            Package::new("zfs-lab", "7"),
+            Package::new("zfs-lab", "7").control_file("triggers", "interest /usr/lib/zfs\n"),
             Package::new("linux-image-99-lab", "7"),
         ],
     )
@@ -385,6 +385,7 @@ async fn a_new_kernel_goes_unless_it_runs() {
     before.0.sort();
     before.1.sort();
     assert_eq!(known(&system), before);
+    assert_eq!(system.read("var/lib/dpkg/triggers/File"), "/usr/lib/zfs zfs-lab\n");
 }
 
 #[tokio::test]

@@ -75,6 +75,11 @@ impl Package {
         self
     }
 
+    /// Another file of its control archive, such as `triggers`.
+    pub fn control_file(self, name: &str, content: &str) -> Self {
+        self.file(&format!("DEBIAN/{name}"), content.as_bytes())
+    }
+
     pub fn file(mut self, path: &str, content: &[u8]) -> Self {
         self.files.push((path.to_owned(), content.to_vec()));
         self

@@ -16,14 +16,10 @@ use crate::adapters::{
     },
 };
 
-/// Has dpkg something unfinished? Its journal and the *output* of its audit tell; the exit code of
-/// `dpkg --audit` and `apt-get check` is 0 either way.
+/// Whether dpkg has unfinished work. `dpkg --audit` would also list packages that only lack checksums.
 pub async fn is_needed(layout: &Layout) -> Result<bool, AptError> {
-    if journal_is_dirty(layout)? {
-        return Ok(true);
-    }
-    let audit = apt_get::dpkg(layout).arg("--audit").finish().await?;
-    Ok(!audit.stdout.trim().is_empty() || !audit.status.success())
+    Ok(journal_is_dirty(layout)?
+        || installed::query(layout).await?.iter().any(Installed::is_broken))
 }
 
 /// Finishes what dpkg had begun, as far as it goes, keeping the admin's configuration files.

@@ -11,8 +11,7 @@ use std::{
 
 use super::{
     copies,
-    database::INFO,
-    manifest::{Files, Manifest, Moment, differing, is_same, is_within},
+    manifest::{Entry, Files, Manifest, Moment, differing, is_within, split},
     root::Root,
     scope::{self, Scanner},
     staging,
@@ -20,6 +19,7 @@ use super::{
 use crate::{
     adapters::{
         apt::installed::{self, Installed},
+        clock,
         layout::Layout,
         packages::{PackageError, durable, plans, way_back::How},
         state_file,
@@ -27,8 +27,8 @@ use crate::{
     core::packages::plan::{Plan, PlanId},
 };
 
-/// An interrupted transaction is taken to have worked for so many seconds after its last line in the log.
-/// Later changes are somebody else's.
+/// An interrupted transaction is taken to have worked for so many seconds after its last line in the log,
+/// or until the machine was started again. Later changes are somebody else's.
 const SILENT_SECONDS: i64 = 60;
 
 /// Saves what the installation may change. If it has changed packages already, the earlier record is kept.
@@ -56,10 +56,10 @@ pub async fn before_installation(
     let not_rebuilt: Vec<&String> = not_rebuilt.map(|earlier| &earlier.name).collect();
     let staged = match staged {
         Some(staged) => staged,
-        None => Manifest { owned: staging::shipped(layout, plan).await?, ..Manifest::default() },
+        None => Manifest { shipped: staging::shipped(layout, plan).await?, ..Manifest::default() },
     };
     let mut root = Root::new(layout.root());
-    let owned = scope::owned(&mut root, &staged.owned)?;
+    let owned = scope::owned(&mut root, &staged.shipped)?;
     let uncopied: BTreeSet<&str> = not_rebuilt
         .into_iter()
         .filter_map(|name| owned.get(name))
@@ -71,7 +71,8 @@ pub async fn before_installation(
     copies::save(&mut root, &mut files, (&back, Moment::Before), |path, _| {
         scope::is_state(path) || !uncopied.contains(path)
     })?;
-    Manifest { owned, files, foreign: BTreeSet::new() }.store(&back, Moment::Before)
+    let incomplete = scope::incomplete(&mut root, &files)?;
+    Manifest { files, owned, incomplete, ..Manifest::default() }.store(&back, Moment::Before)
 }
 
 /// Whether dpkg has touched any package of the plan.
@@ -97,7 +98,7 @@ pub fn before_another_attempt(layout: &Layout, id: &PlanId) -> Result<(), Packag
     let now = capture.scan(&after.files)?;
     capture.before.foreign.extend(differing(&after.files, &now).chain(&after.foreign).cloned());
     capture.before.store(&capture.back, Moment::Before)?;
-    durable::remove(&Moment::Rollback.path(&capture.back))?;
+    durable::remove(&Moment::Start.path(&capture.back))?;
     durable::remove(&Moment::After.path(&capture.back))?;
     durable::sync(&capture.back.join("state"))
 }
@@ -162,14 +163,14 @@ impl Capture {
     }
 
     /// The manifest at the start of the rollback, with copies of all that was touched since the installation.
-    pub fn at_rollback(&mut self, after: &Manifest) -> Result<Manifest, PackageError> {
-        let manifest = match Manifest::load(&self.back, Moment::Rollback)? {
+    pub fn start(&mut self, after: &Manifest) -> Result<Manifest, PackageError> {
+        let manifest = match Manifest::load(&self.back, Moment::Start)? {
             None => {
                 let mut files = self.scan(&after.files)?;
                 copies::save(
                     &mut self.root,
                     &mut files,
-                    (&self.back, Moment::Rollback),
+                    (&self.back, Moment::Start),
                     |path, entry| {
                         after.foreign.contains(path)
                             || self.before.foreign.contains(path)
@@ -187,15 +188,14 @@ impl Capture {
                 let foreign =
                     changed_after(&self.directory.join("undo.log"), &manifest.files, &now);
                 now.retain(|path, _| foreign.contains(path));
-                copies::save(&mut self.root, &mut now, (&self.back, Moment::Rollback), |_, _| {
-                    true
-                })?;
+                copies::save(&mut self.root, &mut now, (&self.back, Moment::Start), |_, _| true)?;
+                manifest.files.retain(|path, _| !foreign.contains(path));
                 manifest.files.extend(now);
                 manifest.foreign.extend(foreign);
                 manifest
             }
         };
-        manifest.store(&self.back, Moment::Rollback)?;
+        manifest.store(&self.back, Moment::Start)?;
         Ok(manifest)
     }
 
@@ -210,14 +210,21 @@ impl Capture {
     }
 }
 
-/// The files that were changed after the transaction that wrote `log` had stopped.
+/// The paths that were changed after the transaction that wrote `log` had stopped.
 fn changed_after(log: &Path, earlier: &Files, now: &Files) -> BTreeSet<String> {
-    let Ok(metadata) = fs::metadata(log) else { return BTreeSet::new() };
-    let late = now.iter().filter(|(path, entry)| {
-        entry.stamp.ctime.0 > metadata.mtime() + SILENT_SECONDS
-            && !entry.is_directory()
-            // A rewritten file list shows that dpkg has run, even if it has the same content.
-            && (is_within(path, INFO) || !is_same(earlier.get(*path), Some(entry)))
+    let Ok(last_line) = fs::metadata(log).map(|metadata| metadata.mtime()) else {
+        return BTreeSet::new();
+    };
+    let boot = clock::wall().as_second().saturating_sub_unsigned(clock::since_boot().as_secs());
+    let stopped = Some(boot)
+        .filter(|boot| *boot > last_line)
+        .unwrap_or(i64::MAX)
+        .min(last_line + SILENT_SECONDS);
+    let is_late = |entry: &Entry| entry.stamp.ctime.0 > stopped;
+    let changed = differing(earlier, now).filter(|path| match (now.get(*path), split(path).0) {
+        (Some(entry), _) => is_late(entry) && !entry.is_directory(),
+        // Only its directory dates a deletion, and /etc itself changes in every boot.
+        (None, parent) => parent.starts_with("/etc/") && now.get(parent).is_some_and(is_late),
     });
-    late.map(|(path, _)| path.clone()).collect()
+    changed.cloned().collect()
 }

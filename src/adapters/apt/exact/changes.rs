@@ -91,7 +91,7 @@ impl Change {
     }
 
     fn write(&self, root: &mut Root, back: &Path) -> io::Result<()> {
-        let written = match &self.action {
+        match &self.action {
             Action::Remove => Ok(()),
             Action::SetAccess(entry) => root.set_access(&self.path, &entry.access),
             Action::WriteBytes(entry, content) => {
@@ -102,9 +102,7 @@ impl Change {
                 root.write(&self.path, entry, &mut content)
             }
             Action::Write(entry) => root.write(&self.path, entry, &mut io::empty()),
-        };
-        // Its directory is missing only if somebody has removed that after the update.
-        unless_absent(written).map(drop)
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Moment {
     /// Directly after the installation.
     After,
     /// At the start of the rollback.
-    Rollback,
+    Start,
 }
 
 impl Moment {
@@ -44,7 +44,7 @@ impl Moment {
             Self::Staged => "staged",
             Self::Before => "state/before",
             Self::After => "state/after",
-            Self::Rollback => "state/rollback",
+            Self::Start => "state/start",
         }
     }
 
@@ -53,12 +53,18 @@ impl Moment {
     }
 }
 
+/// Paths by package name.
+pub type Owned = BTreeMap<String, BTreeSet<String>>;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Paths by package name. `Staged`: what the new versions ship. `Before`: where the files of both versions
-    /// are on this machine. Otherwise empty.
-    pub owned: BTreeMap<String, BTreeSet<String>>,
     pub files: Files,
+    /// Only when staged: the paths in the new packages.
+    pub shipped: Owned,
+    /// Only before the installation: where the files of both versions are on this machine.
+    pub owned: Owned,
+    /// Only before the installation: the directories with contents that are not in `files`.
+    pub incomplete: BTreeSet<String>,
     /// Paths that somebody else changed while the transaction was interrupted.
     pub foreign: BTreeSet<String>,
 }
@@ -186,4 +192,9 @@ pub fn is_within(path: &str, directory: &str) -> bool {
 /// Splits an absolute path into directory and file name. The root directory is the empty string.
 pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// The directories above an absolute path, the nearest first, without the root directory.
+pub fn parents(path: &str) -> impl Iterator<Item = &str> {
+    path.rmatch_indices('/').map(|(index, _)| &path[..index]).filter(|parent| !parent.is_empty())
 }

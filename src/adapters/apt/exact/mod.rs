@@ -9,6 +9,7 @@ pub(super) mod capture;
 mod changes;
 mod copies;
 mod database;
+mod history;
 mod manifest;
 mod rebuild;
 mod records;

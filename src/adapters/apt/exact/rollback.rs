@@ -14,12 +14,13 @@ use super::{
     changes::{self, Change},
     copies,
     database::{self, Presence},
+    history::History,
     manifest::Entry,
     records::{DIVERSIONS, Format, STATUS},
     root::Root,
     scope::Scanner,
     shared::Merger,
-    target::{Decision, History, Pass, Staying, Targets, Versions},
+    target::{Decision, Pass, Staying, Targets, Versions},
 };
 use crate::{
     adapters::{
@@ -48,6 +49,8 @@ pub struct Rollback {
     packages_before: BTreeMap<String, Presence>,
     packages_after: BTreeMap<String, Presence>,
     previous: BTreeMap<String, Option<String>>,
+    /// Pairs of a link and its target: the update has moved a directory with unsaved data there.
+    moved: Vec<String>,
 }
 
 impl Rollback {
@@ -55,19 +58,28 @@ impl Rollback {
     pub fn begin(layout: &Layout, plan: &Plan) -> Result<Option<Self>, PackageError> {
         let Some(mut capture) = Capture::load(layout, &plan.id)? else { return Ok(None) };
         let after = capture.after()?;
-        let start = capture.at_rollback(&after)?;
-        let Capture { directory, back, before, .. } = capture;
+        let start = capture.start(&after)?;
+        let Capture { mut root, directory, back, before } = capture;
+        let history = History::new(before, after, start);
+        let moved =
+            history.linked_directories().filter(|path| history.before.incomplete.contains(*path));
+        let moved = moved.flat_map(|path| [path.to_owned(), root.resolve(path)]).collect();
+        let History { before, after, .. } = &history;
         let changed =
             plan.packages.iter().map(|package| (package.name.clone(), package.from.clone()));
         let removed = plan
             .removes
             .iter()
             .map(|package| (package.name.clone(), Some(package.version.clone())));
+        // A package that is new only in a second architecture keeps the version of the first.
+        let mut previous: Vec<_> = changed.chain(removed).collect();
+        previous.sort();
         Ok(Some(Self {
             packages_before: database::present(&copies::read(&back, &before.files, STATUS)?),
             packages_after: database::present(&copies::read(&back, &after.files, STATUS)?),
-            previous: changed.chain(removed).collect(),
-            history: History::new(before, after, start),
+            previous: previous.into_iter().collect(),
+            moved,
+            history,
             directory,
             back,
         }))
@@ -89,7 +101,7 @@ impl Rollback {
             now: &now,
             previous: &self.previous,
         };
-        let targets = Targets::new(&self.history, pass, staying, versions);
+        let targets = Targets::new(&self.history, &self.moved, pass, staying, versions);
         let (files, shared) = self.compare(&mut root, pass, &targets)?;
         if files.is_empty() && pass == Pass::Configuration {
             return Ok(Report::default());
@@ -119,9 +131,10 @@ impl Rollback {
         let History { before, start, .. } = &self.history;
         let known = || before.files.keys().chain(start.files.keys());
         let mut scanner = Scanner::new(root)?.configuration()?;
-        if pass == Pass::Everything {
-            scanner = scanner.packages(&before.owned)?.paths(known())?;
-        }
+        scanner = match pass {
+            Pass::Configuration => scanner.paths(known().filter(|path| targets.is_early(path)))?,
+            Pass::Everything => scanner.packages(&before.owned)?.paths(known())?,
+        };
         let now = scanner.take();
         let paths: BTreeSet<&String> =
             known().chain(now.keys()).filter(|path| !scanner.is_excluded(path)).collect();
@@ -173,7 +186,14 @@ impl Rollback {
         for file in shared {
             records.extend(merger.change(&file.path, file.format, file.now.as_ref())?);
         }
-        let notes = [self.history.notes(), merger.notes()?].concat();
+        let moved = self
+            .moved
+            .chunks_exact(2)
+            .map(|pair| format!("the update has moved {} to {}, where it stays", pair[0], pair[1]));
+        let notes = [moved.collect(), self.history.notes(), merger.notes()?].concat();
+        if targets.is_partial {
+            failures.push("files that no package owns were not restored".to_owned());
+        }
         // dpkg's overrides go before the accounts that they name.
         records.reverse();
         failures.extend(changes::apply(root, place, &records)?);

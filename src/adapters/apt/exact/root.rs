@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    ffi::OsStr,
     fs::{self, File, Permissions},
     io::{self, Read},
     ops::Deref,
@@ -137,12 +136,24 @@ impl Root {
 
     /// The paths in a directory.
     pub fn children(&mut self, directory: &str) -> io::Result<Vec<String>> {
-        let list = |pinned: Pinned| -> io::Result<Vec<String>> {
-            let child = |name: &OsStr| format!("{directory}/{}", encode(name.as_bytes()));
-            fs::read_dir(&*pinned)?.map(|entry| Ok(child(&entry?.file_name()))).collect()
-        };
-        unless_absent(self.pin(&format!("{directory}/.")).and_then(list))
-            .map(Option::unwrap_or_default)
+        self.list(directory)?.collect()
+    }
+
+    /// Whether a directory has a path that `accept` accepts. It may be huge, and is read only up to the first.
+    pub fn has_child(
+        &mut self,
+        directory: &str,
+        accept: impl Fn(&str) -> bool,
+    ) -> io::Result<bool> {
+        let found = self.list(directory)?.find(|child| child.as_deref().map_or(true, &accept));
+        Ok(found.transpose()?.is_some())
+    }
+
+    fn list(&mut self, directory: &str) -> io::Result<impl Iterator<Item = io::Result<String>>> {
+        let entries = self.pin(&format!("{directory}/.")).and_then(|pinned| fs::read_dir(&*pinned));
+        let entries = unless_absent(entries)?.into_iter().flatten();
+        Ok(entries
+            .map(move |entry| Ok(format!("{directory}/{}", encode(entry?.file_name().as_bytes())))))
     }
 
     /// Opens a regular file for reading.

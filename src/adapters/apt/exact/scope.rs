@@ -1,21 +1,14 @@
 //! Which paths a rollback restores, and how they are found on the machine.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    os::unix::ffi::OsStrExt as _,
-};
+use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt as _};
 
 use super::{
     database::{self, Database, INFO},
-    manifest::{Entry, Files, Kind, encode, is_within},
+    manifest::{Entry, Files, Kind, Owned, encode, is_within, parents},
     records::{DIVERSIONS, Format, MARKS, OVERRIDES, Records, STATUS},
     root::Root,
 };
 use crate::adapters::{mounts, packages::PackageError};
-
-/// Paths by package name.
-pub type Owned = BTreeMap<String, BTreeSet<String>>;
 
 /// `/etc`, and the directories in which maintainer scripts note what they have done to it. Restoring one
 /// without the other would make the next update take the difference for the administrator's wish.
@@ -80,6 +73,35 @@ pub fn is_configuration(path: &str) -> bool {
 /// Whether a path is configuration or part of a database, as opposed to a file that only a package provides.
 pub fn is_state(path: &str) -> bool {
     is_configuration(path) || is_within_any(path, &DATABASES) || is_within(path, INFO)
+}
+
+/// Whether a path is in a directory such as `conf.d`, from which another package reads all files.
+pub fn is_drop_in(path: &str) -> bool {
+    path.contains(".d/") && !is_within(path, "/etc/init.d")
+}
+
+/// Whether a program puts a file together from what several packages provide. If such a file was changed after
+/// the update, the packages' scripts must have the last word: it may name a PAM module that they have removed.
+pub fn is_generated(path: &str) -> bool {
+    const GENERATED: [&str; 4] =
+        ["/etc/alternatives", "/etc/mailcap", "/etc/shells", "/etc/ssl/certs"];
+    is_within_any(path, &GENERATED)
+        || path.starts_with("/etc/pam.d/common-")
+        || (is_state(path) && !is_within(path, "/etc"))
+}
+
+/// The directories among `files` that have contents outside of `files`, at any depth.
+pub fn incomplete(root: &mut Root, files: &Files) -> Result<BTreeSet<String>, PackageError> {
+    let mut incomplete = BTreeSet::new();
+    for (path, _) in files.iter().rev().filter(|(_, entry)| entry.is_directory()) {
+        let is_unknown = |child: &str| !files.contains_key(child);
+        if !incomplete.contains(path)
+            && root.has_child(path, is_unknown).map_err(PackageError::io("read", path))?
+        {
+            incomplete.extend(parents(path).chain([path.as_str()]).map(str::to_owned));
+        }
+    }
+    Ok(incomplete)
 }
 
 /// The locations of the files of each package in `shipped`: of the installed version, and of the new one, whose

@@ -7,10 +7,11 @@ use super::{
     changes::Change,
     copies,
     database::{self, without_architecture},
+    history::History,
     manifest::{Entry, Files},
     records::{DIVERSIONS, Format, Key, MARKS, OVERRIDES, Records, STATUS},
     root::{Root, unless_absent},
-    target::{History, Targets},
+    target::Targets,
 };
 use crate::adapters::packages::PackageError;
 
@@ -108,6 +109,12 @@ impl Merger<'_> {
         };
         let (users, groups) = (names(&self.users), names(&self.groups));
         let targets = self.targets;
+        // A new trigger, diversion or question of a package that stays, such as the running kernel.
+        let is_of_skipped = |key: &Key| {
+            let record = String::from_utf8_lossy(now.get(key).unwrap_or_default());
+            before.get(key).is_none()
+                && record.split([' ', '\n', ',', ':', '/']).any(|word| targets.is_skipped(word))
+        };
         Ok(now.merge(&before, |key| {
             let package = without_architecture(&key.0);
             match path {
@@ -120,7 +127,7 @@ impl Merger<'_> {
                 "/etc/shadow" if before.get(key).is_some() && now.get(key).is_some() => false,
                 "/etc/group" | "/etc/gshadow" => !groups.contains(&key.0) && is_untouched(key),
                 _ if format == Format::Accounts => !users.contains(&key.0) && is_untouched(key),
-                _ => is_untouched(key),
+                _ => is_untouched(key) && !is_of_skipped(key),
             }
         }))
     }

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use super::{
     database::Database,
-    manifest::{Files, Manifest, Moment, encode},
+    manifest::{Files, Manifest, Moment, Owned, encode},
     rebuild::Source,
     root::Root,
-    scope::Owned,
 };
 use crate::{
     adapters::{
@@ -46,7 +45,7 @@ impl Rebuilder {
 
     /// Stores the manifest of the rebuilt packages, which must be on disk. `shipped` is from [`shipped`].
     pub fn finish(self, shipped: Owned) -> Result<(), PackageError> {
-        let manifest = Manifest { owned: shipped, files: self.files, ..Manifest::default() };
+        let manifest = Manifest { shipped, files: self.files, ..Manifest::default() };
         manifest.store(&self.back, Moment::Staged)
     }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     database::{self, Presence},
-    manifest::{Entry, Files, Kind, Manifest, differing, is_same, is_within, split},
+    history::History,
+    manifest::{Entry, Kind, is_same, is_within},
     records::{Format, STATUS},
     scope,
 };
@@ -30,96 +31,6 @@ pub struct Staying {
 impl Staying {
     pub fn contains(&self, name: &str) -> bool {
         self.kernel.contains(name) || self.unsaved.contains(name)
-    }
-}
-
-/// The three manifests of a rollback.
-#[derive(Debug)]
-pub struct History {
-    pub before: Manifest,
-    pub after: Manifest,
-    pub start: Manifest,
-    /// What somebody else has changed since the installation.
-    foreign: BTreeSet<String>,
-}
-
-impl History {
-    pub fn new(before: Manifest, after: Manifest, start: Manifest) -> Self {
-        let interrupted = || before.foreign.iter().chain(&after.foreign).chain(&start.foreign);
-        let mut foreign: BTreeSet<String> =
-            differing(&after.files, &start.files).chain(interrupted()).cloned().collect();
-        // If somebody has finished the installation by hand, the packages' new files are not theirs.
-        let mtime = |files: &Files, path| files.get(path).map(|entry: &Entry| entry.stamp.mtime);
-        let unpacked_since = start.files.keys().filter_map(|path| {
-            let (package, "list") = database::info_file(path)? else { return None };
-            let is_rewritten =
-                foreign.contains(path) || mtime(&after.files, path) != mtime(&start.files, path);
-            is_rewritten.then(|| before.owned.get(database::without_architecture(package)))?
-        });
-        for path in unpacked_since.flatten().collect::<Vec<_>>() {
-            if !scope::is_configuration(path) {
-                foreign.remove(path);
-            }
-        }
-        Self { before, after, start, foreign }
-    }
-
-    /// Whether somebody changed a file during an interruption. Which of its records is not known then.
-    pub fn is_changed_during_interruption(&self, path: &str) -> bool {
-        [&self.before, &self.after, &self.start]
-            .iter()
-            .any(|manifest| manifest.foreign.contains(path))
-    }
-
-    /// Whether somebody changed a file's owner, mode or extended attributes after the installation.
-    pub fn has_foreign_access(&self, path: &str) -> bool {
-        let [after, start] =
-            [&self.after, &self.start].map(|at| at.files.get(path).map(|entry| &entry.access));
-        after != start
-    }
-
-    /// What a path should be; `None` if it should not exist.
-    fn target(&self, path: &str) -> Option<Entry> {
-        let [before, after, start] =
-            [&self.before, &self.after, &self.start].map(|at| at.files.get(path));
-        if !self.foreign.contains(path) {
-            return before.cloned();
-        }
-        match (after, start) {
-            // A chmod must not keep the new version's program in the previous package.
-            (Some(after), Some(start))
-                if matches!(start.kind, Kind::File { .. })
-                    && start.has_content_of(after)
-                    && !scope::is_configuration(path)
-                    && !self.is_changed_during_interruption(path) =>
-            {
-                before.map(|before| Entry { access: start.access.clone(), ..before.clone() })
-            }
-            _ => start.cloned(),
-        }
-    }
-
-    /// One sentence for each path that stays as somebody else has left it.
-    pub fn notes(&self) -> Vec<String> {
-        let is_listed = |path: &&String| {
-            let is_database = scope::is_state(path) && !is_within(path, "/etc");
-            let parent = split(path).0;
-            let has_moved_with_parent = self.foreign.contains(parent)
-                && self.after.files.get(parent).map(|entry| &entry.kind)
-                    != self.start.files.get(parent).map(|entry| &entry.kind);
-            !is_database && !has_moved_with_parent
-        };
-        let note = |path: &String| {
-            if self.start.files.contains_key(path) {
-                format!("{path} was changed after the update, and that change stays")
-            } else {
-                format!("{path} was deleted after the update, and is not restored")
-            }
-        };
-        // What the update had changed as well matters most, so it comes first.
-        let (both, others): (Vec<_>, Vec<_>) = (self.foreign.iter().filter(is_listed))
-            .partition(|path| !is_same(self.before.files.get(*path), self.after.files.get(*path)));
-        both.into_iter().chain(others).map(note).collect()
     }
 }
 
@@ -161,60 +72,80 @@ pub enum Decision {
     Merge(Format),
 }
 
+/// What a pass does with the files of a package.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Treatment {
+    Restore,
+    /// They belong to a version that stays, or that we have not saved.
+    Skip,
+    /// The update has added the package, and dpkg has yet to remove it. Its scripts need its files to stop its
+    /// services, so only its drop-ins go. Those would end up in other services and in the initial ramdisk.
+    RemoveDropIns,
+    /// dpkg could not roll it back. What the first pass did to its configuration is undone.
+    Refused,
+}
+
 /// The decisions of one pass.
 pub struct Targets<'a> {
     history: &'a History,
     pass: Pass,
     versions: Versions<'a>,
-    /// Packages whose files are not restored.
-    skipped: BTreeSet<&'a str>,
-    skipped_paths: BTreeSet<&'a str>,
-    /// The files of packages that have refused the rollback, after the first pass has restored some of them.
-    refused_paths: BTreeSet<&'a str>,
-    /// If a part of the update stays, only these paths are restored: nobody knows which part needs the others.
-    only: Option<BTreeSet<&'a str>>,
+    packages: BTreeMap<&'a str, Treatment>,
+    /// The paths that packages own. If several do, the one that is not restored decides.
+    paths: BTreeMap<&'a str, Treatment>,
+    /// Directories that the update has replaced with a link, and that can be restored. That is done first,
+    /// because dpkg would unpack the previous files through the link, over those of another package.
+    linked: Vec<&'a str>,
+    /// The links whose directories held unsaved data, and their targets, where that data is now.
+    moved: &'a [String],
+    /// A part of the update stays. Paths that no package owns then stay too: nobody knows which part needs them.
+    pub is_partial: bool,
 }
 
 impl<'a> Targets<'a> {
     pub fn new(
         history: &'a History,
+        moved: &'a [String],
         pass: Pass,
         staying: &Staying,
         versions: Versions<'a>,
     ) -> Self {
+        let treatment = |name: &str| match (pass, versions.previous.get(name)) {
+            _ if staying.contains(name) && !versions.matches_saved(name) => Treatment::Skip,
+            (Pass::Configuration, Some(Some(_))) => Treatment::Restore,
+            _ if versions.matches_saved(name) => Treatment::Restore,
+            (Pass::Configuration, Some(None)) => Treatment::RemoveDropIns,
+            (Pass::Everything, Some(previous))
+                if !versions.is_rolled_back(name, previous.as_ref()) =>
+            {
+                Treatment::Refused
+            }
+            _ => Treatment::Skip,
+        };
         let owned = &history.before.owned;
-        let paths_of = |chosen: &dyn Fn(&str) -> bool| -> BTreeSet<&'a str> {
-            let packages = owned.iter().filter(|(name, _)| chosen(name));
-            packages.flat_map(|(_, paths)| paths).map(String::as_str).collect()
-        };
-        let is_skipped = |name: &&str| match (pass, versions.previous.get(*name)) {
-            (Pass::Configuration, Some(Some(_))) => staying.contains(name),
-            // This includes a new package that is still there: it needs its files to stop its services.
-            _ => !versions.matches_saved(name),
-        };
-        let skipped: BTreeSet<&str> = owned.keys().map(String::as_str).filter(is_skipped).collect();
-        let has_refused = |name: &str| {
-            pass == Pass::Everything
-                && !staying.contains(name)
-                && versions
-                    .previous
-                    .get(name)
-                    .is_some_and(|previous| !versions.is_rolled_back(name, previous.as_ref()))
-        };
-        let is_partial = !staying.unsaved.is_empty() || owned.keys().any(|name| has_refused(name));
-        Self {
-            history,
-            pass,
-            skipped_paths: paths_of(&|name| skipped.contains(name)),
-            refused_paths: paths_of(&has_refused),
-            only: is_partial.then(|| paths_of(&|_| true)),
-            skipped,
-            versions,
+        let packages: BTreeMap<&str, Treatment> =
+            owned.keys().map(|name| (name.as_str(), treatment(name))).collect();
+        let mut paths = BTreeMap::new();
+        for (owned, treatment) in owned.values().zip(packages.values()) {
+            for path in owned {
+                let known = paths.entry(path.as_str()).or_insert(*treatment);
+                if *known == Treatment::Restore {
+                    *known = *treatment;
+                }
+            }
         }
+        let is_partial = !staying.unsaved.is_empty()
+            || packages.values().any(|found| *found == Treatment::Refused);
+        let linked = history
+            .linked_directories()
+            .filter(|path| !history.before.incomplete.contains(*path))
+            .collect();
+        Self { history, pass, versions, packages, paths, linked, moved, is_partial }
     }
 
+    /// Whether a package keeps its present files and records.
     pub fn is_skipped(&self, package: &str) -> bool {
-        self.skipped.contains(package)
+        self.packages.get(package).is_some_and(|found| *found != Treatment::Restore)
     }
 
     pub fn is_in_plan(&self, package: &str) -> bool {
@@ -223,38 +154,52 @@ impl<'a> Targets<'a> {
 
     /// Whether dpkg's record of a package is restored. That must never hide a broken installation.
     pub fn is_record_restored(&self, package: &str) -> bool {
-        self.history.before.owned.contains_key(package)
-            && !self.is_skipped(package)
+        self.packages.get(package) == Some(&Treatment::Restore)
             && [self.versions.before, self.versions.now]
                 .iter()
                 .all(|at| at.get(package).is_none_or(|found| !found.is_broken))
     }
 
+    /// Whether the first pass restores a path.
+    pub fn is_early(&self, path: &str) -> bool {
+        // The new versions' programs and files still need their alternatives and accounts.
+        let is_configuration = scope::is_configuration(path)
+            && !is_within(path, "/etc/alternatives")
+            && Format::of_path(path) != Some(Format::Accounts);
+        is_configuration || self.linked.iter().any(|directory| is_within(path, directory))
+    }
+
     pub fn decide(&self, path: &str, now: Option<&Entry>) -> Decision {
-        let before = self.history.before.files.get(path);
+        let History { before, start, .. } = self.history;
+        let before = before.files.get(path);
+        let is_moved = self.moved.iter().any(|directory| is_within(path, directory));
+        if is_moved || (self.pass == Pass::Configuration && !self.is_early(path)) {
+            return Decision::Leave;
+        }
+        if let Some((package, kind)) = database::info_file(path) {
+            // A package that was installed since may have taken over files.
+            let has_lost_files =
+                kind == "list" && self.history.is_foreign(path) && before.is_some();
+            let is_restored =
+                self.is_record_restored(database::without_architecture(package)) && !has_lost_files;
+            return if is_restored { Decision::Restore(before.cloned()) } else { Decision::Leave };
+        }
+        match self.paths.get(path) {
+            Some(Treatment::Restore) => {}
+            Some(Treatment::RemoveDropIns) if scope::is_drop_in(path) => {}
+            Some(Treatment::Refused) if self.is_early(path) && is_same(now, before) => {
+                return Decision::Restore(start.files.get(path).cloned());
+            }
+            None if !self.is_partial || path == STATUS => {}
+            _ => return Decision::Leave,
+        }
         let is_regular = |entry: Option<&Entry>| {
             entry.is_none_or(|entry| matches!(entry.kind, Kind::File { .. }))
         };
-        let format = Format::of_path(path).filter(|_| is_regular(before) && is_regular(now));
-        // The new versions' programs and files still need their links and accounts.
-        let is_early = scope::is_configuration(path)
-            && !is_within(path, "/etc/alternatives")
-            && format != Some(Format::Accounts);
-        if self.pass == Pass::Configuration && !is_early {
-            return Decision::Leave;
+        match Format::of_path(path) {
+            Some(format) if is_regular(before) && is_regular(now) => Decision::Merge(format),
+            _ if self.history.is_foreign(path) && scope::is_generated(path) => Decision::Leave,
+            _ => Decision::Restore(self.history.target(path)),
         }
-        if let Some((package, _)) = database::info_file(path) {
-            let is_restored = self.is_record_restored(database::without_architecture(package));
-            return if is_restored { Decision::Restore(before.cloned()) } else { Decision::Leave };
-        }
-        if self.refused_paths.contains(path) && is_early && is_same(now, before) {
-            return Decision::Restore(self.history.start.files.get(path).cloned());
-        }
-        let is_outside =
-            self.only.as_ref().is_some_and(|only| path != STATUS && !only.contains(path));
-        if is_outside || self.skipped_paths.contains(path) {
-            return Decision::Leave;
-        }
-        format.map_or_else(|| Decision::Restore(self.history.target(path)), Decision::Merge)
     }
 }

@@ -15,43 +15,36 @@ use crate::{
     observe::logging::chain,
 };
 
-/// An error here never keeps the packages from being rolled back. It is reported at the end.
 pub(super) struct Files<'a> {
     layout: &'a Layout,
     ready: &'a Ready,
     /// `None` if nothing was recorded before the installation.
-    rollback: Result<Option<Rollback>, AptError>,
+    rollback: Option<Rollback>,
 }
 
 impl<'a> Files<'a> {
-    /// Must be called before the rollback changes anything.
-    pub(super) fn begin(layout: &'a Layout, ready: &'a Ready) -> Self {
+    /// Saves what others have changed since the update. If that fails, the rollback must not start.
+    pub(super) fn begin(layout: &'a Layout, ready: &'a Ready) -> Result<Self, AptError> {
         let rollback = match Rollback::begin(layout, &ready.plan) {
             // The update may have filled the disk. Its packages can be downloaded again.
             Err(AptError::Full { .. }) => {
-                durable::fresh_folder(&layout.plan(&ready.plan.id).join("debs"))
-                    .and_then(|()| Rollback::begin(layout, &ready.plan))
+                durable::fresh_folder(&layout.plan(&ready.plan.id).join("debs"))?;
+                Rollback::begin(layout, &ready.plan)?
             }
-            begun => begun,
+            begun => begun?,
         };
-        Self { layout, ready, rollback }
+        Ok(Self { layout, ready, rollback })
     }
 
     pub(super) fn are_recorded(&self) -> bool {
-        matches!(self.rollback, Ok(Some(_)))
+        self.rollback.is_some()
     }
 
     /// Runs a pass. Returns one sentence for each thing that it could not restore.
     pub(super) async fn restore(&self, pass: Pass) -> Vec<String> {
-        let not_restored = |error| vec![format!("files were not restored: {}", chain(error))];
-        match &self.rollback {
-            Ok(Some(rollback)) => match self.run(rollback, pass).await {
-                Ok(failures) => failures,
-                Err(error) => not_restored(&error),
-            },
-            Ok(None) => Vec::new(),
-            Err(error) => not_restored(error),
-        }
+        let Some(rollback) = &self.rollback else { return Vec::new() };
+        let failures = self.run(rollback, pass).await;
+        failures.unwrap_or_else(|error| vec![format!("files were not restored: {}", chain(&error))])
     }
 
     async fn run(&self, rollback: &Rollback, pass: Pass) -> Result<Vec<String>, AptError> {

@@ -1,8 +1,8 @@
-//! The rollback: from a plan to exactly what was installed before, offline.
+//! Rolls a plan back, offline: installs the saved packages, removes the new ones, and restores files.
 //!
-//! apt goes it where it can, since it sees to the order. What it leaves is dpkg's, in rounds that
-//! spare less and less. Nothing of the plan's versions is configured on the way: a script that has
-//! not run yet must not convert data for a version that is about to go.
+//! apt does the work where it can, because it finds the right order. dpkg does the rest, with more and more
+//! force. The plan's versions are never configured meanwhile: a script that has not run yet must not convert
+//! data for a version that is about to be removed.
 
 mod consistent;
 mod files;
@@ -35,10 +35,11 @@ use crate::{
         },
     },
     core::packages::plan::{Plan, PlanId},
+    observe::logging::chain,
 };
 
-/// Verifies the rollback of a plan, waits for other package managers (for `lock_limit` in all),
-/// and makes apt show where it leads, as far as the system's state lets apt say anything.
+/// Verifies the saved packages, waits up to `lock_limit` for other package managers, and simulates the
+/// rollback with apt, unless dpkg's state is too broken for that.
 ///
 /// An error, or a refusal, means that no package has been changed.
 pub async fn prepare(
@@ -74,9 +75,12 @@ pub async fn prepare(
     })
 }
 
-/// Goes back, however far the plan's own transaction has come.
+/// Runs the rollback, however far the installation had come.
 pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
-    let files = Files::begin(layout, ready);
+    let files = match Files::begin(layout, ready) {
+        Ok(files) => files,
+        Err(error) => return Ok(Outcome::Refused { reason: chain(&error) }),
+    };
     let held = holds(layout, ready).await?;
     mark(layout, &ready.earlier, "unhold", &held).await?;
     // What fails in an earlier pass is tried again in the last one.
@@ -103,8 +107,8 @@ pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
     Ok(Outcome::Failed { reason: format!("{}{said}", left.join("; ")) })
 }
 
-/// The packages that go back and are held by the admin, written down before the first attempt. A hold
-/// must not keep the node on what does not work: it is lifted, and put back at the end.
+/// The held packages that are rolled back, as recorded before the first attempt. A hold must not keep the
+/// machine on a broken version, so it is lifted, and set again at the end.
 async fn holds(layout: &Layout, ready: &Ready) -> Result<Vec<String>, AptError> {
     if let Some(held) = plans::holds(layout, &ready.plan.id)? {
         return Ok(held);

@@ -1,4 +1,4 @@
-//! What keeps a system from going back, and what was not gone back on.
+//! Checks before a rollback that it is possible, and afterwards that it is complete.
 
 use super::ready::Ready;
 use crate::{

@@ -16,7 +16,7 @@ use crate::{
     core::packages::plan::{PackageChange, Plan},
 };
 
-/// A rollback that may be gone: everything has been verified, and other package managers wait.
+/// The saved packages are verified, and other package managers are locked out.
 #[derive(Debug)]
 pub struct Ready {
     pub(super) plan: Plan,

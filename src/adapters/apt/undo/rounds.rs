@@ -1,4 +1,4 @@
-//! How a system goes back: by apt, and by dpkg in rounds that spare less and less.
+//! Installs the saved packages and removes the new ones: with apt, then with dpkg and increasing force.
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     adapters::{
-        apt::{AptError, apt_get},
+        apt::{AptError, apt_get, control},
         kernel,
         layout::Layout,
         packages::way_back::{How, WayBack},
@@ -38,19 +38,15 @@ fn closure(new: &BTreeSet<&str>, release: &str, needs: &str) -> BTreeSet<String>
     loop {
         let lines = needs.lines().filter_map(|line| line.split_once('\t'));
         let of_them = lines.filter(|(name, _)| stays.contains(name));
-        let needed: BTreeSet<&str> =
-            of_them.flat_map(|(_, on)| names(on)).filter(|name| new.contains(name)).collect();
+        let needed: BTreeSet<&str> = of_them
+            .flat_map(|(_, on)| control::names(on))
+            .filter(|name| new.contains(name))
+            .collect();
         if needed.is_subset(&stays) {
             return stays.into_iter().map(str::to_owned).collect();
         }
         stays.extend(needed);
     }
-}
-
-/// The packages in `a (>= 1), b:any | c`.
-fn names(depends: &str) -> impl Iterator<Item = &str> {
-    let end = |c: char| c.is_whitespace() || matches!(c, ':' | '(' | '[');
-    depends.split([',', '|']).filter_map(move |one| one.trim().split(end).next())
 }
 
 #[cfg(test)]
