@@ -26,10 +26,23 @@ fn the_shipped_file_says_what_is_built_in() {
     let (shipped, built_in) = (shipped(), Machine::new(&[]).load().unwrap());
     assert_eq!(shipped.settings, Settings::default());
     assert_eq!(built_in.settings, Settings::default());
+    let text = read("units/lockkeeper.toml");
+    let released = read("tests/fixtures/released/bd3603d/interface.txt");
     for (shipped, built_in) in shipped.keys.iter().zip(&built_in.keys) {
+        let key = shipped.key.as_str();
         assert_eq!((&shipped.key, &shipped.value), (&built_in.key, &built_in.value));
-        let list = ["window", "freeze", "probe"].contains(&shipped.key.as_str());
-        assert_eq!(shipped.origin.place().is_none(), list, "{} is not there", shipped.key);
+        if ["window", "freeze", "probe"].contains(&key) {
+            assert!(shipped.origin.place().is_none(), "{key}");
+        } else if released.split_whitespace().any(|word| word == key) {
+            assert!(shipped.origin.place().is_some(), "{key} is not there");
+        } else {
+            // During an upgrade the previous executor reads this file, and it refuses unknown keys.
+            let comment = format!("\n# {} = {}", key.rsplit('.').next().unwrap(), shipped.value);
+            assert!(
+                shipped.origin.place().is_none() && text.contains(&comment),
+                "{key} must be a comment"
+            );
+        }
     }
 }
 
