@@ -71,7 +71,14 @@ pub async fn prepare(
         return Ok(Err(format!("the system has changed since staging: {cause}apt would go {why}")));
     }
     let started = clock::since_boot();
-    capture::before_installation(layout, &plan, &have).await?;
+    match capture::before_installation(layout, &plan, &have).await {
+        Err(AptError::Full { .. })
+            if plans::discard_kept(layout, "the next update needs the space")? =>
+        {
+            capture::before_installation(layout, &plan, &have).await?;
+        }
+        saved => saved?,
+    }
     log_duration(&log, "saved the state before the update", started);
     let before = repair::snapshot(layout).await?;
     Ok(Ok(Ready { plan, before, log, _lock: lock }))
