@@ -78,12 +78,11 @@ class RealPackages:
         `conffiles`: for some of the packages, the paths and texts of additional conffiles.
         """
         debs = list(debs)
-        versions = {deb.name: deb.version for deb in debs}
         result = {}
         for deb in debs:
             added = (conffiles or {}).get(deb.name, {})
-            siblings = sorted(name for name, version in versions.items() if version == deb.version)
-            recipe = hashlib.sha256(repr((RAISING_FORMAT, deb.version, siblings, number, added)).encode()).hexdigest()[:12]
+            siblings = sorted((other.name, other.version) for other in debs if other.source == deb.source)
+            recipe = hashlib.sha256(repr((RAISING_FORMAT, siblings, number, added)).encode()).hexdigest()[:12]
             directory = self._dir / "raised" / f"{deb.name}-{recipe}"
             file = f"{deb.name}_lab{number}.deb"
             with _created_once(directory) as partial:
@@ -152,14 +151,14 @@ def _created_once(directory: Path) -> Iterator[Path | None]:
         partial.rename(directory)
 
 
-def _raise(deb: Deb, siblings: list[str], number: int, added: dict[str, str], result: Path) -> None:
+def _raise(deb: Deb, siblings: list[tuple[str, str]], number: int, added: dict[str, str], result: Path) -> None:
     with tempfile.TemporaryDirectory(dir=result.parent) as work:
         tree = Path(work, "tree")
         host.command("dpkg-deb", "--raw-extract", deb.file, tree, timeout=600)
         control, listed, digests = (tree / "DEBIAN" / name for name in ("control", "conffiles", "md5sums"))
-        # The package's own version, and dependencies on exactly that version of a sibling.
-        names = "|".join(map(re.escape, siblings))
-        exact = rf"(^Version: |(?<= )(?:{names})(?::any)? \(<?= ){re.escape(deb.version)}(?=$|\))"
+        # The package's own version, and dependencies on exactly the version of a sibling.
+        relations = (rf"(?<= ){re.escape(name)}(?::any)? \(<?= {re.escape(version)}(?=\))" for name, version in siblings)
+        exact = "|".join(["^Version: .*", *relations])
         control.write_text(re.sub(exact, rf"\g<0>+lab{number}", control.read_text(encoding="utf-8"), flags=re.MULTILINE), encoding="utf-8")
 
         conffiles = listed.read_text(encoding="utf-8").splitlines() if listed.exists() else []
