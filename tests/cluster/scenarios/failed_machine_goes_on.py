@@ -6,6 +6,7 @@ failure, the vendor's newer version is found and installed as soon as the group 
 
 import json
 
+from lab import machine_state
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import Kind
@@ -65,11 +66,13 @@ def rehearsed(lab: Lab, node: Node) -> None:
 def not_the_update(lab: Lab, node: Node) -> None:
     """The same is missing with the packages from before."""
     open_shops(node)
+    before = machine_state.capture(node)
     lab.offer("2.0", PACKAGES)
     node.look()
     said = "the update is not the cause"
     until("the update is found innocent", lambda: said in (lab.etcd.slots().get("halt") or {}).get("reason", ""), 150)
     assert on(node, "1.0", PACKAGES)
+    before.assert_restored()
     doc = json.loads(node.rebootctl("accept", "--json").stdout)
     assert doc["resumed"] == ["default"], doc
     # The shop did not run this time, so nobody misses it.

@@ -7,7 +7,7 @@ are told why.
 import json
 import signal
 
-from lab import host
+from lab import host, machine_state
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import Kind
@@ -69,10 +69,12 @@ def scenario(lab: Lab) -> None:
 
     forget(node)
     node.write("/etc/lockkeeper/hooks.d/post-boot/60-shop", NOT_3, 0o755)
+    before = machine_state.capture(node)
     lab.offer("3.0", PACKAGES)
     until("the update has failed", lambda: node.state().get("denied"), 90, 0.3)
     until("it is undone and the slot free", lambda: on(node, "2.0", PACKAGES) and lab.at_rest(), 90, 0.3)
     until("the node is at rest", lambda: node.phase() == "steady", 30, 0.3)
+    before.assert_restored()
     told = json.loads(node.path(f"{TOLD}/on-failure").read_text())
     assert told["cause"] == "health" and "hook post-boot/60-shop failed" in told["failing"], told
     assert "the shop is dark" in lab.etcd.slots()["halt"]["reason"], lab.etcd.slots()
