@@ -150,7 +150,10 @@ async fn an_earlier_version_that_refuses_to_come_back_fails_the_undo_and_keeps_i
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     let report = undo(&system, &plan.id).await;
     let UndoReport::Failed { reason } = report else { panic!("{report:?}") };
-    assert!(reason.starts_with("alpha is at 1.1 (processing archive "), "{reason}");
+    assert!(
+        reason.starts_with("alpha is at 1.1; files that no package owns were not restored ("),
+        "{reason}"
+    );
     assert!(reason.contains("subprocess"), "dpkg's word for it is missing: {reason}");
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert_eq!(system.version("beta"), "ii 1.0");
