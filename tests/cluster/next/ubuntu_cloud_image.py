@@ -5,7 +5,7 @@ installed in the window, a bad one is rolled back, and `doctor` names only the d
 import json
 from datetime import UTC, datetime, timedelta
 
-from lab import repo, variants
+from lab import machine_state, repo, variants
 from lab.fleet import Lab
 from lab.node import Node
 from lab.repo import Kind
@@ -76,11 +76,13 @@ def security_update(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
 
 
 def bad_update(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
+    before = machine_state.capture(node)
     ubuntu.service("app", "1.1", "-security", Kind.BAD_SERVICE)
     ubuntu.offer("tree", "1.1", "-security")
     ubuntu.publish()
     node.look()
     until("it is rolled back", lambda: node.state().get("denied") and node.phase() == "steady", 120, 0.3, node.explain)
+    before.assert_restored()
     assert installed(node) == {"app": "1.0 amd64v3", "htop": "1.1 amd64v3", "tree": "1.0 amd64v3"}, installed(node)
     node.run("systemctl", "is-active", "app.service")
     lab.say("the bad update was rolled back")

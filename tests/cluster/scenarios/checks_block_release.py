@@ -6,6 +6,7 @@ what is only wanted is reported. While a check cannot be run, nothing is begun.
 
 import json
 
+from lab import machine_state
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.wait import until
@@ -49,6 +50,7 @@ def scenario(lab: Lab) -> None:
     nodes = lab.fleet({}, made=["lab-shop"])
     each(nodes, prepare)
     each(nodes, lambda node: lab.configure(node, verify_timeout="25s"))
+    before = {node.name: machine_state.capture(node) for node in nodes}
     with lab.observe(nodes) as observer:
         offer(lab, "2.0")
         first = until("a node is not healthy", lambda: next((n for n in nodes if unhealthy(n)), None), 90, 0.3)
@@ -63,6 +65,7 @@ def scenario(lab: Lab) -> None:
         halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 60, 0.3)
         assert halt["by"] == first.name and named(halt["reason"]), halt
         until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 120, 0.3)
+        before[first.name].assert_restored("/root/green")
         assert all(on(node, "1.0", ["lab-shop"]) for node in nodes), [n.versions(["lab-shop"]) for n in nodes]
     observer.check()
     assert observer.went_out() == [first.name], observer.went_out()

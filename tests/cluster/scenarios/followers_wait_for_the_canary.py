@@ -2,6 +2,7 @@
 for the soak time. A bad one stops at the canary, and nobody follows; a better one goes round.
 """
 
+from lab import machine_state
 from lab.fleet import Lab, each, on
 from lab.repo import Kind
 from lab.wait import always, until
@@ -25,9 +26,11 @@ def scenario(lab: Lab) -> None:
     assert "lab-app" in said and "canary has verified 2.0" in said, said
     lab.wait_updated(followers, "2.0", GOOD, 180)
 
+    before = machine_state.capture(canary)
     lab.offer("3.0", BAD)
     until("the canary is halted", lambda: lab.etcd.group("canary")[0].get("halt"), 120, 0.3)
     until("the canary went back", lambda: on(canary, "2.0", GOOD) and not lab.etcd.group("canary")[0]["holders"], 120, 0.5)
+    before.assert_restored()
     seen = {node.name: lab.checks(node) for node in followers}
     always(
         "nobody follows",

@@ -3,6 +3,7 @@ runs, and comes back to an ordinary one; one node after the other, each holding 
 fails in such a boot is undone, and stops at the first node. What loses its power there is finished later.
 """
 
+from lab import machine_state
 from lab.fleet import Lab, each, on
 from lab.node import BOOT_ID, Node
 from lab.repo import SLOW_MARK, Kind
@@ -17,7 +18,6 @@ for name in systemd lockkeeperd dockerd etcd sleep; do pgrep -x $name; done > {W
 cat {BOOT_ID} > {WITNESS}.boot
 fi
 """
-INSTALLED = "dpkg-query -W -f '${db:Status-Abbrev} ${Package} ${Version}\\n'; apt-mark showauto"
 
 
 def scenario(lab: Lab) -> None:
@@ -49,7 +49,7 @@ def scenario(lab: Lab) -> None:
 
 
 def fails_and_is_undone(lab: Lab, nodes: list[Node], names: list[str]) -> None:
-    installed = {node.name: node.script(INSTALLED) for node in nodes}
+    before = {node.name: machine_state.capture(node) for node in nodes}
     lab.repo.custom("lab-witness", "3.0", postinst="exit 1\n")
     with lab.observe(nodes) as observer:
         lab.offer("3.0", PACKAGES)
@@ -57,7 +57,7 @@ def fails_and_is_undone(lab: Lab, nodes: list[Node], names: list[str]) -> None:
         first = next(node for node in nodes if node.name == halt["by"])
         assert "lab-witness" in halt["reason"], halt
         until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 180, 0.3)
-        assert first.script(INSTALLED) == installed[first.name]
+        before[first.name].assert_restored()
         seen = {node.name: lab.checks(node) for node in nodes}
         boots = {node.name: node.boots for node in nodes}
         always(

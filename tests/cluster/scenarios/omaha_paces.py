@@ -3,6 +3,7 @@ offers one, one node after the other then, and it hears of each update from the 
 fails on a node is told as failed and undone.
 """
 
+from lab import machine_state
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.omaha import APP, URL, Omaha
@@ -63,12 +64,14 @@ def paced(lab: Lab, omaha: Omaha) -> None:
     assert heard == [(first, event) for event in DONE] + [(last, event) for event in DONE], omaha.heard
     lab.say(f"{first} and then {last}: {', '.join(DONE)}")
 
+    before = {node.name: machine_state.capture(node) for node in nodes}
     omaha.heard.clear()
     lab.offer("3.0", BAD)
     release(lab, origin, alpha, "2.0.0", "3.0", packages=SET)
     promote(origin, "2.0.0")
     omaha.package = "2.0.0"
     undone = until("it is undone on one", lambda: next((node for node, event in omaha.heard if event == "3/0/44"), None), 240, 0.3)
+    before[undone].assert_restored()
     events = [event for event in omaha.events(undone) if event != PUT_OFF]
     assert events[:5] == ["13/1", "14/1", "800/1", "3/0/1", "3/0/44"], omaha.heard
     lab.say(f"{undone}: {', '.join(events[:5])}")

@@ -4,7 +4,7 @@ among the same noise: each is found, named and undone. LOCKKEEPER_LAB_UPDATES=GO
 
 import os
 
-from lab import workloads
+from lab import machine_state, workloads
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -33,8 +33,11 @@ def scenario(lab: Lab) -> None:
         lab.say(f"{(number - 1) * len(nodes)} updates, no alarm")
     each(nodes, lambda node: lab.configure(node, strategy="reboot", interval="1h", verify_timeout="30s"))
     for number in range(GOOD + 2, GOOD + BAD + 2):
+        captures = each(nodes, machine_state.capture)
         lab.offer(f"{number}.0", noise.KERNEL | {noise.APP: Kind.BAD_SERVICE})
         each(nodes, lambda node: bad(node, f"{GOOD + 1}.0"))
+        for capture in captures:
+            capture.assert_restored()
         lab.say(f"{(number - GOOD - 1) * len(nodes)} bad updates, all undone")
 
 
