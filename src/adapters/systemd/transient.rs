@@ -29,7 +29,7 @@ pub enum TransientError {
 pub enum UnitState {
     /// systemd does not know it.
     Gone,
-    /// Its main process runs, or is being started or stopped.
+    /// Its main process runs, or is being started or stopped, or its start is queued.
     Running,
     /// It has ended, and is still known: processes it started may be left.
     Ended,
@@ -76,7 +76,7 @@ pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientE
     let rows = manager.list_units_by_patterns(&[], &[name]).await;
     let rows = rows.map_err(|source| failed("show", name, source))?;
     let Some(row) = rows.first() else { return Ok(UnitState::Gone) };
-    let state = unit_state(&row.3);
+    let state = unit_state(&row.3, row.7);
     if state == UnitState::Ended {
         // Refused when it has not failed, or is gone by now; that is fine, too.
         let _ = manager.reset_failed_unit(name).await;
@@ -84,9 +84,10 @@ pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientE
     Ok(state)
 }
 
-fn unit_state(active: &str) -> UnitState {
-    match active {
-        "inactive" | "failed" => UnitState::Ended,
+/// A unit is inactive while its start job waits in systemd's queue. `job` is 0 if there is no job.
+fn unit_state(active: &str, job: u32) -> UnitState {
+    match (active, job) {
+        ("inactive" | "failed", 0) => UnitState::Ended,
         _ => UnitState::Running,
     }
 }
@@ -169,7 +170,12 @@ mod tests {
             ("inactive", UnitState::Ended),
             ("failed", UnitState::Ended),
         ] {
-            assert_eq!(unit_state(word), state, "{word}");
+            assert_eq!(unit_state(word, 0), state, "{word}");
         }
+    }
+
+    #[test]
+    fn a_unit_whose_start_is_queued_has_not_ended() {
+        assert_eq!(unit_state("inactive", 412), UnitState::Running);
     }
 }
