@@ -13,7 +13,7 @@ PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
 DEB_SOURCES := Cargo.toml Cargo.lock $(wildcard *.md docs/* docs/man/* docs/design/*) \
-	$(shell find src templates units -type f) \
+	$(shell find src units -type f) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
 SUDO := $(if $(filter-out 0,$(shell id -u)),sudo)

@@ -16,32 +16,27 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper::{
-    adapters::{
-        apt::plans::{self, Outcome, Way},
-        channel::{
-            pieces::fetch,
-            remote::{Manners, Remote},
-        },
-        image_slots::Place,
-        layout::Layout,
-        pieces::{pack, wire},
-    },
-    config::settings::{Packages, Settings, WithoutWayBack},
-    core::{
-        channel::index::Index,
-        images::Name,
-        packages::{
-            choice::Origins,
-            plan::{PlanId, SystemImage},
-        },
-    },
-    executor::{
-        Rules,
-        images::image_slots::incoming::Incoming,
-        packages::{check::check, run::transact, stage::stage},
+use lockkeeper_config::settings::{Packages, Settings, WithoutWayBack};
+use lockkeeper_core::{
+    channel::index::Index,
+    images::Name,
+    packages::{
+        choice::Origins,
+        plan::{PlanId, SystemImage},
     },
 };
+use lockkeeper_download::{
+    pieces::fetch,
+    remote::{Manners, Remote},
+};
+use lockkeeper_executor::{
+    Rules,
+    packages::{check::check, run::transact, stage::stage},
+};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_images::{slots::incoming::Incoming, storage::Place};
+use lockkeeper_packages::apt::plans::{self, Outcome, Way};
+use lockkeeper_pieces::{pack, wire};
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper::{
-    adapters::{alerts::firing, clock},
-    config::settings::Alerts,
-    core::workloads::health::Evidence,
-};
+use lockkeeper_agent::alerts::firing;
+use lockkeeper_config::settings::Alerts;
+use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_host::clock;
 use tempfile::TempDir;
 
 const RULES: &str = "\

@@ -1,64 +1,14 @@
-//! The arrows between the rooms point one way, core stays pure, and files stay readable.
+//! What the compiler cannot check of the structure: the core is pure, the executor has no network client, files
+//! are short and do not use each other in a circle, and ARCHITECTURE.md lists every crate.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
 #[path = "architecture/imports.rs"]
 mod imports;
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
-
-/// Each room, and what of ours it may use beside itself (`ARCHITECTURE.md`).
-const ARROWS: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("observe", &[]),
-    ("config", &["core"]),
-    ("adapters", &["core", "config", "observe"]),
-    ("dbus", &["core", "adapters", "observe"]),
-    ("executor", &["core", "config", "adapters", "dbus", "observe"]),
-    ("hub", &["core", "config", "adapters", "observe"]),
-    ("daemon", &["core", "config", "adapters", "dbus", "observe"]),
-    ("cli", &["core", "config", "adapters", "dbus", "observe"]),
-];
-
-/// The folders that both `core` and `executor` are sorted into.
-const SUBJECTS: &[&str] =
-    &["channel", "container_images", "cycle", "images", "lock", "packages", "reboot", "workloads"];
-
-/// What each of the two has beside them.
-const BESIDE_SUBJECTS: &[(&str, &[&str])] = &[
-    (
-        "core",
-        &[
-            "digest",
-            "doctor",
-            "fleet",
-            "glob",
-            "local_time",
-            "migrate",
-            "template",
-            "time",
-            "window",
-        ],
-    ),
-    (
-        "executor",
-        &[
-            "answer",
-            "calls",
-            "context",
-            "error",
-            "object",
-            "own_unit",
-            "rules",
-            "serve",
-            "service",
-            "work_lock",
-        ],
-    ),
-];
 
 /// What decisions may not touch.
 const IMPURE: &[&str] = &[
@@ -75,7 +25,7 @@ const IMPURE: &[&str] = &[
     "async fn",
 ];
 
-/// Longer files hide a second noun.
+/// A longer file usually has two jobs.
 const LONGEST: usize = 600;
 
 fn sources(folder: &Path) -> Vec<PathBuf> {
@@ -98,7 +48,7 @@ fn root() -> PathBuf {
 fn module(path: &Path) -> imports::Name {
     let inside = path.strip_prefix(root()).unwrap().with_extension("");
     let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
-    words.filter(|word| word != "mod").collect()
+    words.filter(|word| word != "mod" && word != "lib").collect()
 }
 
 /// The code of a file, without its comments.
@@ -108,75 +58,25 @@ fn code(path: &Path) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The rooms that `code` names: `crate::room…`, `crate::{room…, room…}`.
-fn rooms(code: &str) -> BTreeSet<String> {
-    code.split("crate::").skip(1).flat_map(heads).collect()
-}
-
-/// The first words of what follows `crate::`; of each branch, where there are several.
-fn heads(rest: &str) -> Vec<String> {
-    let word = |text: &str| -> String {
-        text.trim_start().chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect()
-    };
-    let Some(group) = rest.strip_prefix('{') else { return vec![word(rest)] };
-    let (mut depth, mut heads, mut start) = (0_u32, Vec::new(), 0);
-    for (at, letter) in group.char_indices() {
-        match letter {
-            '{' => depth += 1,
-            '}' if depth == 0 => {
-                heads.push(word(&group[start..at]));
-                break;
-            }
-            '}' => depth -= 1,
-            ',' if depth == 0 => {
-                heads.push(word(&group[start..at]));
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    heads.retain(|head| !head.is_empty());
-    heads
-}
-
 #[test]
-fn arrows_point_one_way() {
-    for (room, may_use) in ARROWS {
-        for path in sources(&root().join(room)) {
-            for used in rooms(&code(&path)) {
-                let allowed = used == *room || may_use.contains(&used.as_str());
-                assert!(allowed, "{}: {room} may not use {used}", path.display());
-            }
-        }
+fn every_crate_is_in_the_overview() {
+    let overview = fs::read_to_string(root().join("../ARCHITECTURE.md")).unwrap();
+    for entry in fs::read_dir(root()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(overview.contains(&format!("\n| `{name}` |")), "ARCHITECTURE.md lacks {name}");
     }
 }
 
+/// A linked crate leaves the paths of its source files in a program, for panic messages.
 #[test]
-fn every_room_is_on_the_map() {
-    let folders = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap());
-    let folders = folders.filter(|entry| entry.path().is_dir());
-    let names: BTreeSet<String> =
-        folders.map(|entry| entry.file_name().into_string().unwrap()).collect();
-    let known: BTreeSet<String> =
-        ARROWS.iter().map(|(room, _)| (*room).to_owned()).chain(["bin".to_owned()]).collect();
-    assert_eq!(names, known);
-}
-
-#[test]
-fn the_scanner_sees_both_ways_of_naming_a_room() {
-    let code =
-        "use crate::core::plan::Plan;\nuse crate::{\n    adapters::{apt, slots},\n    dbus,\n};";
-    let found: Vec<String> = rooms(code).into_iter().collect();
-    assert_eq!(found, ["adapters", "core", "dbus"]);
-}
-
-#[test]
-fn core_and_executor_are_sorted_by_the_same_subjects() {
-    for (room, beside) in BESIDE_SUBJECTS {
-        let inside = |path: &PathBuf| module(path).get(1).cloned();
-        let found: BTreeSet<String> =
-            sources(&root().join(room)).iter().filter_map(inside).collect();
-        assert_eq!(found, SUBJECTS.iter().chain(*beside).map(|name| (*name).to_owned()).collect());
+fn the_executor_links_no_network_client() {
+    let executor = fs::read(env!("CARGO_BIN_EXE_lockkeeper-executor")).unwrap();
+    let agent = fs::read(env!("CARGO_BIN_EXE_lockkeeperd")).unwrap();
+    for name in ["reqwest", "rustls", "tokio-rustls", "hyper-rustls", "h2", "tonic", "etcd-client"]
+    {
+        let source = regex::bytes::Regex::new(&format!(r"/{name}-[0-9.]+/src/")).unwrap();
+        assert!(source.is_match(&agent), "the agent links {name}, so the search is broken");
+        assert!(!source.is_match(&executor), "the executor links {name}");
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper::core::channel::{
+use lockkeeper_core::channel::{
     choose::{Node, choose},
     listing::{Listing, Offer},
     rollout::Rollout,

@@ -11,14 +11,13 @@ mod systemd;
 use std::{fs, future, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use bus::Bus;
-use lockkeeper::{
-    adapters::{
-        scripts::{self, End, Ended, Order},
-        systemd::Systemd,
-    },
-    core::workloads::health::HealthReport,
-    dbus::{EXECUTOR_NAME, error::is_unknown_method, executor::ExecutorProxy},
-    executor::{Context, serve},
+use lockkeeper_api::{EXECUTOR_NAME, error::is_unknown_method, executor::ExecutorProxy};
+use lockkeeper_core::workloads::health::HealthReport;
+use lockkeeper_executor::{Context, serve};
+use lockkeeper_host::trust;
+use lockkeeper_systemd::{
+    Systemd,
+    scripts::{self, End, Ended, Order},
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -61,7 +60,7 @@ impl Machine {
     }
 
     async fn run(&self, name: &str, input: &[u8], limit: Duration) -> Ended {
-        let program = scripts::trusted(self.root.path(), Path::new(name)).unwrap();
+        let program = trust::trusted(self.root.path(), Path::new(name)).unwrap();
         let unit = format!("lockkeeper-check-{}.service", name.replace('/', "-"));
         let order = Order {
             unit: &unit,
@@ -80,7 +79,8 @@ impl Machine {
         let connection = self.bus.connect().await;
         let state = tempfile::tempdir().unwrap();
         let systemd = Systemd::new(connection.clone());
-        let context = Context::new(state.path(), systemd, Vec::new(), self.root.path());
+        let context = Context::new(state.path(), systemd, Vec::new(), self.root.path())
+            .with_program(env!("CARGO_BIN_EXE_lockkeeper-executor").as_ref());
         let user = rustix::process::getuid().as_raw();
         let serving = tokio::spawn(async move {
             serve::serve(&connection, context, vec![user], LONG, future::pending()).await

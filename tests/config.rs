@@ -17,7 +17,7 @@ mod values;
 
 use std::{fs, path::PathBuf};
 
-use lockkeeper::config::{self, ConfigError, ConfigErrors, Loaded};
+use lockkeeper_config::{self as config, ConfigError, ConfigErrors, Loaded};
 use tempfile::TempDir;
 
 const ETC: &str = "etc/lockkeeper/lockkeeper.toml";

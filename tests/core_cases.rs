@@ -13,7 +13,7 @@ mod support;
 
 use std::time::Duration;
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         blocker::{Blocker, Kind},
         effect::EffectId,
@@ -31,7 +31,6 @@ use lockkeeper::core::{
     time::Mono,
     workloads::health::Evidence,
 };
-
 use support::{
     CHOICE, NIGHT, NOON, boot, done, job, now, plan, policy, quiet, running, staged, wall, words,
 };

@@ -26,7 +26,8 @@ mod world;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lockkeeper::core::{
+use chances::Luck;
+use lockkeeper_core::{
     cycle::{
         event::Event,
         explain::explain,
@@ -39,15 +40,13 @@ use lockkeeper::core::{
     time::{BootId, Now},
     window::Schedule,
 };
+use machine::{Release, image, release};
 use proptest::{
     collection::vec,
     prelude::*,
     strategy::ValueTree,
     test_runner::{FileFailurePersistence, TestRunner},
 };
-
-use chances::Luck;
-use machine::{Release, image, release};
 use support::{NIGHT, boot, now, policy};
 use world::{Action, Outcomes, Rules, Setup, Violation, World, name};
 

@@ -24,15 +24,13 @@ use bus::Bus;
 use etcd::Cluster;
 use guarded::{Guarded, Release};
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::{
-        NodeRecord, SlotStore,
-        etcd::{Access, EtcdStore},
-    },
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::{Halt, Holder},
-    },
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::{Halt, Holder},
+};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{Access, EtcdStore},
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -368,7 +366,7 @@ async fn a_client_of_the_hub_is_a_ghost_only_when_it_is_late() {
     client.publish("a", &record("web-1", "failed")).await.unwrap();
     doctor(&cluster.endpoints()).await.finding("holder-failed");
     // This one has no agent, and took its slot in 1970.
-    let late = holder("b", "web-2", lockkeeper::adapters::lock::fleetlock::wire::NONCE);
+    let late = holder("b", "web-2", lockkeeper_lock::fleetlock::wire::NONCE);
     store(&cluster).acquire(&["db".to_owned()], &late, |_| {}).await.unwrap();
     assert!(doctor(&cluster.endpoints()).await.finding("holder-ghost").0.starts_with("web-2 (b)"));
 }
@@ -520,7 +518,7 @@ async fn unlocking_a_machine_that_installs_comes_with_a_warning() {
     for (phase, warns) in [("applying", true), ("failed", false)] {
         let _agent = lives(&cluster, "a", &record("web-1", phase)).await;
         locked(&cluster, &holder("a", "web-1", "n")).await;
-        let unlock = lockkeeper::adapters::command::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
+        let unlock = lockkeeper_host::command::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
         let done = unlock
             .args(["unlock", "web-1", "--endpoint", &cluster.endpoints()[0]])
             .finish()

@@ -14,7 +14,8 @@ use std::{
 };
 
 use clap::{Parser, error::ErrorKind};
-use lockkeeper::{cli::Args, config};
+use lockkeeper_config as config;
+use lockkeeper_rebootctl::Args;
 use markdown::{Page, sections};
 use regex::Regex;
 

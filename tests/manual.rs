@@ -16,7 +16,7 @@ use std::{
 use clap::CommandFactory;
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
-use lockkeeper::cli::Args;
+use lockkeeper_rebootctl::Args;
 use roff::{Roff, bold, roman};
 
 const PAGES: &str = "docs/man";

@@ -21,24 +21,21 @@ use std::time::Duration;
 
 use etcd::{Cluster, Fence};
 use fenced::{Authority, VALID};
-use lockkeeper::{
-    adapters::{
-        lock::{
-            SlotStore,
-            etcd::{Access, EtcdStore},
-            fleetlock::wire,
-        },
-        migrate, node,
+use lockkeeper_core::{
+    lock::{
+        change::{AdminOp, Change},
+        history::What,
+        semaphore::{Holder, SlotsView},
     },
-    core::{
-        lock::{
-            change::{AdminOp, Change},
-            history::What,
-            semaphore::{Holder, SlotsView},
-        },
-        migrate::{Source, plan},
-    },
+    migrate::{Source, plan},
 };
+use lockkeeper_host::node;
+use lockkeeper_lock::{
+    SlotStore,
+    etcd::{Access, EtcdStore},
+    fleetlock::wire,
+};
+use lockkeeper_rebootctl::migrate;
 use tempfile::TempDir;
 use tokio::process::Command;
 

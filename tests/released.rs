@@ -15,23 +15,19 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper::{
-    adapters::{
-        image_slots::Place,
-        layout::Layout,
-        lock::{NodeRecord, SlotStore, local::LocalStore, parse_slots},
-        packages::plans::{self, Way},
-    },
-    config::settings::LockChoice,
-    core::{
-        container_images::recreate,
-        cycle::{resume::resume, state::State},
-        images::{self, Name},
-        lock::{history::Entry, semaphore::Ticket},
-        packages::plan::PlanId,
-        workloads::record::Record,
-    },
+use lockkeeper_config::settings::LockChoice;
+use lockkeeper_core::{
+    container_images::recreate,
+    cycle::{resume::resume, state::State},
+    images::{self, Name},
+    lock::{history::Entry, semaphore::Ticket},
+    packages::plan::PlanId,
+    workloads::record::Record,
 };
+use lockkeeper_host::layout::Layout;
+use lockkeeper_images::storage::Place;
+use lockkeeper_lock::{NodeRecord, SlotStore, local::LocalStore, parse_slots};
+use lockkeeper_packages::plans::{self, Way};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 

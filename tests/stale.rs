@@ -10,7 +10,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use lockkeeper::{adapters::stale::scan, core::reboot::stale::Process};
+use lockkeeper_core::reboot::stale::Process;
+use lockkeeper_stale::scan;
 use tempfile::TempDir;
 
 const LIBRARY: &str = "int answer(void) { return 42; }\n";

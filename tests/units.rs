@@ -11,11 +11,9 @@ use std::{
 };
 
 use clap::{Args, FromArgMatches};
-use lockkeeper::{
-    cli::config::{self as config_command, ConfigArgs},
-    config::hub,
-    dbus::{AGENT_NAME, EXECUTOR_NAME},
-};
+use lockkeeper_api::{AGENT_NAME, EXECUTOR_NAME};
+use lockkeeper_config::hub;
+use lockkeeper_rebootctl::config::{self as config_command, ConfigArgs};
 
 const LIBEXEC: &str = "/usr/libexec/lockkeeper";
 const DAEMON: &str = "usr/lib/systemd/system/lockkeeperd.service";

@@ -24,7 +24,7 @@ use jiff::{
     civil::{Time, Weekday},
     tz::TimeZone,
 };
-use lockkeeper::core::window::{Freeze, Schedule, Window};
+use lockkeeper_core::window::{Freeze, Schedule, Window};
 
 const DAILY: [Weekday; 7] = [
     Weekday::Monday,

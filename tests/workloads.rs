@@ -12,21 +12,18 @@ use std::{collections::BTreeSet, future, path::Path, time::Duration};
 
 use bus::Bus;
 use fakes::{Answer, Login, NetworkManager};
-use lockkeeper::{
-    adapters::{
-        network::is_metered,
-        systemd::{Systemd, boot, jobs::Started, login::Rebooting},
-    },
-    core::{packages::denied::Denials, workloads::health::Evidence},
-    dbus::{
-        EXECUTOR_NAME, EXECUTOR_PATH,
-        executor::{ExecutorProxy, RebootReport},
-    },
-    executor::{
-        Context,
-        serve::{self, ServiceError},
-    },
+use lockkeeper_agent::network::is_metered;
+use lockkeeper_api::{
+    EXECUTOR_NAME, EXECUTOR_PATH,
+    executor::{ExecutorProxy, RebootReport},
 };
+use lockkeeper_core::{packages::denied::Denials, workloads::health::Evidence};
+use lockkeeper_executor::{
+    Context,
+    serve::{self, ServiceError},
+};
+use lockkeeper_host::boot;
+use lockkeeper_systemd::{Systemd, jobs::Started, login::Rebooting};
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 use zbus::Connection;

@@ -3,7 +3,7 @@
 use std::thread;
 
 use anyhow::{Result, bail};
-use lockkeeper::adapters::lock::{
+use lockkeeper_lock::{
     SlotStore,
     etcd::{Access, EtcdStore},
     fleetlock::wire,
@@ -40,7 +40,7 @@ pub struct Client {
 impl Client {
     pub fn new(url: &str, group: &str, node: &str) -> Result<Self> {
         // As the agent's own client does.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
         let body = format!(r#"{{"client_params":{{"id":"{node}","group":"{group}"}}}}"#);
         Ok(Self { http, url: url.to_owned(), body })

@@ -1,18 +1,23 @@
 //! N nodes want the one slot at once: how long until all have had it?
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::{Result, bail};
-use tokio::sync::Barrier;
-use tokio::task::JoinSet;
+use tokio::{sync::Barrier, task::JoinSet};
 
-use crate::Lock;
-use crate::etcd::Cluster;
-use crate::floor::{Durable, Queue};
-use crate::meter::{Cost, Meter};
-use crate::ours::Node;
+use crate::{
+    Lock,
+    etcd::Cluster,
+    floor::{Durable, Queue},
+    meter::{Cost, Meter},
+    ours::Node,
+};
 
 /// What to measure.
 pub struct Plan {

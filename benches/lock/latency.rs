@@ -1,16 +1,17 @@
 //! How long one call takes when nobody else wants the slot.
 
-use std::future::Future;
-use std::time::Duration;
+use std::{future::Future, time::Duration};
 
 use anyhow::Result;
 use tokio::time::Instant;
 
-use crate::Lock as _;
-use crate::etcd::Cluster;
-use crate::fleetlock::{self, Client};
-use crate::floor::{Durable, Queue, Swap};
-use crate::ours::Node;
+use crate::{
+    Lock as _,
+    etcd::Cluster,
+    fleetlock::{self, Client},
+    floor::{Durable, Queue, Swap},
+    ours::Node,
+};
 
 /// Rounds of all calls, each once a round.
 const ROUNDS: usize = 2000;

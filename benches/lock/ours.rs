@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore,
-        etcd::{Access, EtcdStore},
-    },
-    core::lock::semaphore::Holder,
+use lockkeeper_core::lock::semaphore::Holder;
+use lockkeeper_lock::{
+    SlotStore,
+    etcd::{Access, EtcdStore},
 };
 
 use crate::Lock;

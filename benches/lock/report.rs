@@ -1,12 +1,13 @@
 //! The tables.
 
-use std::fmt::Write as _;
-use std::time::Duration;
+use std::{fmt::Write as _, time::Duration};
 
-use crate::fleet::{Command, MACHINES};
-use crate::handoff::Row;
-use crate::latency::{Call, Measured};
-use crate::meter::Cost;
+use crate::{
+    fleet::{Command, MACHINES},
+    handoff::Row,
+    latency::{Call, Measured},
+    meter::Cost,
+};
 
 /// A hand-off among 1000 is to cost at most this many times the floor's.
 const AIM: f64 = 1.5;

@@ -8,32 +8,28 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use lockkeeper::{
-    adapters::{
-        self,
-        apt::way_back,
-        layout::Layout,
-        packages::plans::{Outcome, Way},
-        probe::ProbeError,
-        systemd::Systemd,
-    },
-    config::{
-        self,
-        settings::{Services, Settings, Workloads},
-    },
-    core::{digest::is_sha256, images::Name, packages::plan::PlanId, reboot::stale::Mode},
-    executor::{
-        self, Context, Rules,
-        images::{image_plan::Verb, image_slots::Slots},
-        packages::{at_boot, old_kernels, repair, run},
-        serve,
-        workloads::{
-            as_user,
-            checks::{ASK, PROBE_NOT_RUN, ask_one},
-        },
-    },
-    observe::logging,
+use lockkeeper_api::PROBE_NOT_RUN;
+use lockkeeper_config::{
+    self as config,
+    settings::{Services, Settings, Workloads},
 };
+use lockkeeper_core::{
+    digest::is_sha256, error::chain, images::Name, packages::plan::PlanId, reboot::stale::Mode,
+};
+use lockkeeper_executor::{
+    Context, Rules,
+    packages::{at_boot, old_kernels, repair, run},
+    serve,
+    workloads::{as_user, network_probe},
+};
+use lockkeeper_host::layout::{EXECUTOR_STATE, Layout};
+use lockkeeper_images::{image_plan::Verb, slots::Slots};
+use lockkeeper_logging as logging;
+use lockkeeper_packages::{
+    apt::way_back,
+    plans::{Outcome, Way},
+};
+use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The root of the configuration.
@@ -42,18 +38,17 @@ const ROOT: &str = "/";
 const ANSWER: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    if let Err(error) = start_logging() {
-        eprintln!("lockkeeper-executor: {}", logging::chain(&error));
+    if let Err(error) = logging::init() {
+        eprintln!("lockkeeper-executor: {}", chain(&error));
         return ExitCode::from(2);
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         // The caller reads standard error.
-        Err(error) if args.first().is_some_and(|verb| verb == ASK) => {
+        Err(error) if args.first().is_some_and(|verb| verb == network_probe::VERB) => {
             eprintln!("{error:#}");
-            let failed = matches!(error.downcast_ref(), Some(ProbeError::Failed(_)));
-            if failed { ExitCode::FAILURE } else { ExitCode::from(PROBE_NOT_RUN) }
+            ExitCode::from(PROBE_NOT_RUN)
         }
         Err(error) if args.first().is_some_and(|verb| verb == "slots") => {
             eprintln!("{error:#}");
@@ -64,12 +59,6 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-#[allow(clippy::disallowed_methods)] // the environment is read here
-fn start_logging() -> Result<(), logging::LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").ok();
-    logging::init(filter.as_deref(), std::env::var("JOURNAL_STREAM").is_ok())
 }
 
 fn run(args: &[String]) -> anyhow::Result<()> {
@@ -84,8 +73,13 @@ fn run(args: &[String]) -> anyhow::Result<()> {
         [verb, plan] if verb == Way::Back.verb() => {
             runtime.block_on(transact(&PlanId::parse(plan)?, Way::Back))
         }
-        [ASK, probe] => Ok(runtime.block_on(ask_one(ROOT.as_ref(), probe))?),
-        [verb] if verb == adapters::as_user::VERB => Ok(runtime.block_on(as_user::main())?),
+        [network_probe::VERB, probe, ref root @ ..] if root.len() < 2 => {
+            Err(network_probe::exec(probe, root.first().unwrap_or(&ROOT)))
+                .context("cannot start rebootctl")
+        }
+        [verb] if verb == lockkeeper_systemd::as_user::VERB => {
+            Ok(runtime.block_on(as_user::main())?)
+        }
         [way_back::VERB, plan] => {
             Ok(runtime.block_on(way_back::save_here(&layout(), &PlanId::parse(plan)?))?)
         }
@@ -162,7 +156,7 @@ async fn serve() -> anyhow::Result<()> {
     let bus = zbus::connection::Builder::system().method_timeout(ANSWER).build().await;
     let bus = bus.context("cannot reach the system bus")?;
     let mut stop = signal(SignalKind::terminate())?;
-    let state = Path::new(executor::STATE);
+    let state = Path::new(EXECUTOR_STATE);
     let (workloads, services) = settings();
     let context = Context::new(state, Systemd::new(bus.clone()), Vec::new(), ROOT.as_ref());
     let context = context.with_services(services).with_workloads(workloads);
@@ -195,7 +189,7 @@ async fn transact(plan: &PlanId, way: Way) -> anyhow::Result<()> {
 }
 
 fn layout() -> Layout {
-    Layout::system(Path::new(executor::STATE))
+    Layout::system(Path::new(EXECUTOR_STATE))
 }
 
 /// What was decided is carried out, also when the configuration was broken since.

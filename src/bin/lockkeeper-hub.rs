@@ -4,18 +4,19 @@ use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::Context as _;
 use clap::Parser;
-use lockkeeper::{
-    adapters::{accounts::Credentials, lock::local::LocalStore, named_files, node},
-    config::{
-        ConfigErrors, EXIT_CODE,
-        hub::{self, Hub, Store},
-    },
-    hub::{
-        Handler, Limits, Rules, Secrets, Server, Viewer, store,
-        watch::{courier, start},
-    },
-    observe::logging,
+use lockkeeper_config::{
+    ConfigErrors, EXIT_CODE,
+    hub::{self, Hub, Store},
 };
+use lockkeeper_core::error::chain;
+use lockkeeper_host::{accounts::Credentials, node};
+use lockkeeper_hub::{
+    Handler, Limits, Rules, Secrets, Server, Viewer, store,
+    watch::{courier, start},
+};
+use lockkeeper_lock::local::LocalStore;
+use lockkeeper_logging as logging;
+use lockkeeper_named_files as named_files;
 use sd_notify::NotifyState;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -41,8 +42,8 @@ struct Args {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = Args::parse();
-    if let Err(error) = start_logging() {
-        eprintln!("lockkeeper-hub: {}", logging::chain(&error));
+    if let Err(error) = logging::init() {
+        eprintln!("lockkeeper-hub: {}", chain(&error));
         return ExitCode::FAILURE;
     }
     match run(&args).await {
@@ -56,12 +57,6 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-#[allow(clippy::disallowed_methods)] // the environment is read here
-fn start_logging() -> Result<(), logging::LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").ok();
-    logging::init(filter.as_deref(), std::env::var("JOURNAL_STREAM").is_ok())
 }
 
 async fn run(args: &Args) -> anyhow::Result<()> {

@@ -6,11 +6,10 @@ use std::{
 };
 
 use clap::Parser;
-use lockkeeper::{
-    config,
-    daemon::{Agent, AgentError, Paths},
-    observe::logging,
-};
+use lockkeeper_agent::{Agent, AgentError, Paths};
+use lockkeeper_config as config;
+use lockkeeper_core::error::chain;
+use lockkeeper_logging as logging;
 
 /// The lockkeeper agent. systemd starts it; `rebootctl` talks to it.
 #[derive(Debug, Parser)]
@@ -30,8 +29,8 @@ struct Args {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = Args::parse();
-    if let Err(error) = start_logging() {
-        eprintln!("lockkeeperd: {}", logging::chain(&error));
+    if let Err(error) = logging::init() {
+        eprintln!("lockkeeperd: {}", chain(&error));
         return ExitCode::FAILURE;
     }
     if args.check_config {
@@ -41,11 +40,11 @@ async fn main() -> ExitCode {
     match Box::pin(run(paths)).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ AgentError::Config(_)) => {
-            tracing::error!("{}", logging::chain(&error));
+            tracing::error!("{}", chain(&error));
             ExitCode::from(3)
         }
         Err(error) => {
-            tracing::error!("{}", logging::chain(&error));
+            tracing::error!("{}", chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -59,12 +58,6 @@ fn check_config(root: &Path) -> ExitCode {
     }
     eprintln!("nothing was reloaded: the configuration that was read last stays in force");
     ExitCode::from(config::EXIT_CODE)
-}
-
-#[allow(clippy::disallowed_methods)] // the environment is read here
-fn start_logging() -> Result<(), logging::LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").ok();
-    logging::init(filter.as_deref(), std::env::var("JOURNAL_STREAM").is_ok())
 }
 
 async fn run(paths: Paths) -> Result<(), AgentError> {

@@ -3,18 +3,17 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use lockkeeper::{
-    cli::{self, Args},
-    observe::logging,
-};
+use lockkeeper_core::error::chain;
+use lockkeeper_logging as logging;
+use lockkeeper_rebootctl::{self as cli, Args};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = Args::parse();
     if args.command.is_a_service()
-        && let Err(error) = start_logging()
+        && let Err(error) = logging::init()
     {
-        eprintln!("rebootctl: {}", logging::chain(&error));
+        eprintln!("rebootctl: {}", chain(&error));
         return ExitCode::FAILURE;
     }
     match cli::run(args).await {
@@ -25,10 +24,4 @@ async fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
-}
-
-#[allow(clippy::disallowed_methods)] // the environment is read here
-fn start_logging() -> Result<(), logging::LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").ok();
-    logging::init(filter.as_deref(), std::env::var("JOURNAL_STREAM").is_ok())
 }

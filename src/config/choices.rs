@@ -1,6 +1,6 @@
 //! Settings that are one word of a few.
 
-use crate::core::reboot::{reboot_kind::Fast, stale::Mode};
+use lockkeeper_core::reboot::{reboot_kind::Fast, stale::Mode};
 
 /// A setting that is one word of a few.
 pub(super) trait Choice: Copy + 'static {

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::core::template::keys::absolute;
+use lockkeeper_core::template::keys::absolute;
 
 /// A resource cannot be used.
 #[derive(Debug, thiserror::Error)]

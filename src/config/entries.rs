@@ -6,6 +6,7 @@ use jiff::{
     civil::{Date, Time},
     tz::TimeZone,
 };
+use lockkeeper_core::window::{Freeze, LONGEST_WINDOW, Window};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
@@ -19,7 +20,6 @@ use super::{
     value::{self, Complaint, between, parsed},
     zones::zone_name,
 };
-use crate::core::window::{Freeze, LONGEST_WINDOW, Window};
 
 /// What a `[[window]]` says.
 #[derive(Clone)]

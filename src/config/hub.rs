@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::lock::semaphore::is_group_name;
 use toml::de::{DeTable, DeValue};
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
     value::{self, Complaint, between, parsed},
     zones::Zones,
 };
-use crate::core::lock::semaphore::is_group_name;
 
 /// Where the hub's configuration is.
 pub const FILE: &str = "/etc/lockkeeper-hub/hub.toml";

@@ -4,6 +4,10 @@
 use std::{fmt, path::PathBuf, time::Duration};
 
 use jiff::civil::Time;
+use lockkeeper_core::{
+    packages::choice::Origins,
+    reboot::{reboot_kind::Fast, stale::Mode},
+};
 use semver::VersionReq;
 use serde_json::Value;
 
@@ -22,10 +26,6 @@ use super::{
     },
     show::Effective,
     value::{self, between, texts},
-};
-use crate::core::{
-    packages::choice::Origins,
-    reboot::{reboot_kind::Fast, stale::Mode},
 };
 
 const fn secs(count: u64) -> Duration {

@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use jiff::civil::Time;
 
 pub use super::choices::WebhookFormat;
+use lockkeeper_core::fleet::messages::{
+    mail::is_address,
+    outbox::{Way, Wishes},
+    webhook,
+};
+
 use super::{
     reader::{Node, Reader},
     times,
     value::{Complaint, parsed},
-};
-use crate::core::fleet::messages::{
-    mail::is_address,
-    outbox::{Way, Wishes},
-    webhook,
 };
 
 /// Which messages are sent, and where to.

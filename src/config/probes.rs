@@ -183,13 +183,13 @@ fn read_name(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Stri
 #[expect(clippy::option_option, reason = "read or not, and set or not")]
 fn read_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
     parsed(reader, key, node, |text| {
-        let good = |url: &reqwest::Url| {
+        let good = |url: &url::Url| {
             ["http", "https"].contains(&url.scheme())
                 && url.username().is_empty()
                 && url.password().is_none()
                 && url.fragment().is_none()
         };
-        if text.contains("://") && reqwest::Url::parse(text).is_ok_and(|url| good(&url)) {
+        if text.contains("://") && url::Url::parse(text).is_ok_and(|url| good(&url)) {
             return Ok(Some(text.to_owned()));
         }
         let help = "write such as \"http://127.0.0.1:8080/healthz\"".to_owned();

@@ -10,8 +10,7 @@ pub use super::choices::{
     ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, OnOverdue,
     Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
 };
-use super::{notify::Notify, probes::Probe, rate::Rate};
-use crate::core::{
+use lockkeeper_core::{
     digest::hex,
     fleet::missed::Rules,
     glob::{any_matches, matches},
@@ -20,6 +19,8 @@ use crate::core::{
     reboot::{reboot_kind::Fast, stale::Mode},
     window::Schedule,
 };
+
+use super::{notify::Notify, probes::Probe, rate::Rate};
 
 /// Everything configurable, validated.
 #[derive(Clone, Debug, PartialEq)]
@@ -140,7 +141,7 @@ pub struct Download {
 /// `[lock]`: the reboot lock.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Lock {
-    /// `group`: one or several (at most [`MOST_GROUPS`](crate::core::lock::semaphore::MOST_GROUPS)), each
+    /// `group`: one or several (at most [`MOST_GROUPS`](lockkeeper_core::lock::semaphore::MOST_GROUPS)), each
     /// `^[a-zA-Z0-9.-]+$` (default `default`). Sorted.
     pub groups: Vec<String>,
     /// `settle`: nobody is admitted for this long after an unlock (default 0s; etcd's minimum lease

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use lockkeeper_core::packages::choice::Origins;
 use semver::VersionReq;
 use serde_json::Value;
 
@@ -11,7 +12,6 @@ use super::{
     origin::{Located, Origin},
     rate::Rate,
 };
-use crate::core::packages::choice::Origins;
 
 /// A key with the value the program goes by.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,10 +1,10 @@
 //! Days and clock times, as people write them.
 
 use jiff::civil::{Time, Weekday};
+use lockkeeper_core::window::Monthly;
 use serde_json::Value;
 
 use super::{show::Show, suggest, value::Complaint};
-use crate::core::window::Monthly;
 
 /// The days of the week, Monday first, as they are written.
 pub(super) const DAYS: [(Weekday, &str, &str); 7] = [

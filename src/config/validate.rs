@@ -6,6 +6,13 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::{
+    fleet::{
+        messages::{digest::Rhythm, outbox::Wishes},
+        missed::Rules,
+    },
+    window::Schedule,
+};
 use semver::VersionReq;
 use url::Url;
 
@@ -26,13 +33,6 @@ use super::{
         Verify, Workloads,
     },
     value::limit_of,
-};
-use crate::core::{
-    fleet::{
-        messages::{digest::Rhythm, outbox::Wishes},
-        missed::Rules,
-    },
-    window::Schedule,
 };
 
 /// Every pair of values that does not go together. `files` are the layers, the weakest first.

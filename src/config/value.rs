@@ -6,6 +6,12 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::{
+    channel::release::plain,
+    cycle::hook::Point,
+    lock::semaphore::{MOST_GROUPS, is_group_name},
+    packages::choice::{Origins, Pattern},
+};
 use semver::VersionReq;
 use toml::de::DeValue;
 
@@ -16,12 +22,6 @@ use super::{
     rate::Rate,
     reader::{Node, Reader},
     suggest,
-};
-use crate::core::{
-    channel::release::plain,
-    cycle::hook::Point,
-    lock::semaphore::{MOST_GROUPS, is_group_name},
-    packages::choice::{Origins, Pattern},
 };
 
 /// What is wrong with a text, and what to do.

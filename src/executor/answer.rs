@@ -1,14 +1,11 @@
 //! Arguments and answers of the D-Bus service.
 
+use lockkeeper_api::error::Error;
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::boot;
+use lockkeeper_packages::PackageError;
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::warn;
-
-use crate::{
-    adapters::{packages::PackageError, systemd::boot},
-    core::packages::plan::PlanId,
-    dbus::error::Error,
-    observe::logging::chain,
-};
 
 /// A plan id from outside.
 pub(super) fn plan_id(text: &str) -> Result<PlanId, Error> {

@@ -2,11 +2,11 @@
 
 use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 
+use lockkeeper_api::error::Error;
+use lockkeeper_config as config;
 use tokio::{sync::watch, time::timeout};
 use tracing::{debug, warn};
 use zbus::{Connection, fdo, message::Header, proxy::CacheProperties};
-
-use crate::{config, dbus::error::Error};
 
 /// The configuration is looked at when nobody has called for so long.
 const BETWEEN: Duration = Duration::from_millis(500);

@@ -4,41 +4,37 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use semver::Version;
-
-use crate::{
-    adapters::{
-        channel::{
-            ChannelError, Reason,
-            client::Client,
-            folder::Folder,
-            look::{Look, look},
-        },
-        clock,
-        layout::Layout,
-        package_manager,
-        packages::{self, PackageError, PackageManager, plans},
-        state_file::{self, StateFileError},
+use lockkeeper_channel::{
+    ChannelError, Reason,
+    client::Client,
+    folder::Folder,
+    look::{Look, look},
+};
+use lockkeeper_config::settings::Channel;
+use lockkeeper_core::{
+    channel::{
+        allowed::{Allowed, Lack},
+        choose::Node,
+        followed::{Memory, Report, SCHEMA, Source},
+        paced::Paced,
+        pins::Pin,
+        release::Release,
     },
-    config::settings::Channel,
-    core::{
-        channel::{
-            allowed::{Allowed, Lack},
-            choose::Node,
-            followed::{Memory, Report, SCHEMA, Source},
-            paced::Paced,
-            pins::Pin,
-            release::Release,
-        },
-        packages::{
-            choice::KeptBack,
-            plan::{Plan, PlanId, SystemImage},
-        },
+    packages::{
+        choice::KeptBack,
+        plan::{Plan, PlanId, SystemImage},
     },
 };
+use lockkeeper_host::{
+    clock,
+    layout::Layout,
+    state_file::{self, StateFileError},
+};
+use lockkeeper_packages::{self as packages, PackageError, PackageManager, package_manager, plans};
+use semver::Version;
 
 /// Where the agent puts what it has fetched, on an installed system.
-pub const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
+pub(crate) const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
 
 /// Why what a release lets this node have cannot be determined.
 #[derive(Debug, thiserror::Error)]

@@ -7,13 +7,14 @@ use std::{
 };
 
 use jiff::Timestamp;
+use lockkeeper_config::settings::{Resurrected, Services, Settings, Workloads};
+use lockkeeper_core::workloads::{
+    cluster::Managers, record::Record, tries::Tries, workload_state::Restarts,
+};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_systemd::Systemd;
 
 use super::{channel, work_lock::WorkLock};
-use crate::{
-    adapters::{layout::Layout, systemd::Systemd},
-    config::settings::{Resurrected, Services, Settings, Workloads},
-    core::workloads::{cluster::Managers, record::Record, tries::Tries, workload_state::Restarts},
-};
 
 /// What is being brought back.
 #[derive(Debug, Default)]
@@ -47,6 +48,8 @@ pub struct Context {
     pub managers: Option<Managers>,
     /// The root of the configuration.
     pub config: PathBuf,
+    /// The executor's program, if this process is another one.
+    pub(crate) program: Option<PathBuf>,
     /// `[services]`
     pub services: Services,
     /// The file that says which hooks have run in this cycle.
@@ -89,6 +92,7 @@ impl Context {
             start_anyway: Vec::new(),
             managers: None,
             config: config.to_owned(),
+            program: None,
             services: Settings::default().services,
             hooks: state.join("hooks.json"),
             restarted: state.join("restarted.json"),
@@ -109,6 +113,12 @@ impl Context {
     #[must_use]
     pub fn with_services(self, services: Services) -> Self {
         Self { services, ..self }
+    }
+
+    /// For a test that serves the executor's interface itself: the program that makes network probes.
+    #[must_use]
+    pub fn with_program(self, program: &Path) -> Self {
+        Self { program: Some(program.to_owned()), ..self }
     }
 
     /// The same with other `[workloads]` than the built-in ones.

@@ -1,17 +1,11 @@
 //! Why a method of the executor has failed.
 
-use crate::adapters::{
-    containers::ContainerError,
-    kexec::KexecError,
-    node::NodeError,
-    packages::PackageError,
-    stale::LookError,
-    state_file::StateFileError,
-    systemd::{
-        SystemdError,
-        boot::{BootError, BootIdError},
-    },
-};
+use lockkeeper_boot::kexec::KexecError;
+use lockkeeper_containers::ContainerError;
+use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
+use lockkeeper_packages::PackageError;
+use lockkeeper_stale::LookError;
+use lockkeeper_systemd::{SystemdError, this_boot::BootError};
 
 /// Why recording, restoring, verifying or rebooting did not work.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,11 @@
 
 use std::{path::Path, time::Duration};
 
+use lockkeeper_api::error::Error;
+use lockkeeper_config::settings::Settings;
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::command::{FETCH_UNITS, SAVE_UNITS};
+use lockkeeper_packages::plans::Way;
 use tokio::sync::Mutex;
 use tracing::warn;
 use zbus::{Connection, message::Header};
@@ -17,16 +22,6 @@ use super::{
     rules::Rules,
     work_lock::WorkLock,
     workloads::{record_file, tie},
-};
-use crate::{
-    adapters::{
-        command::{FETCH_UNITS, SAVE_UNITS},
-        packages::plans::Way,
-    },
-    config::settings::Settings,
-    core::packages::plan::PlanId,
-    dbus::error::Error,
-    observe::logging::chain,
 };
 
 /// The object behind the interface.

@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
-use crate::{
-    adapters::layout::Layout,
-    config::{
-        self,
-        rate::Rate,
-        settings::{Channel, Containers, Download, Packages},
-    },
+use lockkeeper_config::{
+    self as config,
+    rate::Rate,
+    settings::{Channel, Containers, Download, Packages},
 };
+use lockkeeper_host::layout::Layout;
 
 /// What is configured about packages.
 #[derive(Debug)]

@@ -2,6 +2,10 @@
 
 use std::{future::Future, time::Duration};
 
+use lockkeeper_api::{EXECUTOR_NAME, EXECUTOR_PATH};
+use lockkeeper_core::error::chain;
+use lockkeeper_host::{node, state_file};
+use lockkeeper_packages::plans;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 use zbus::Connection;
@@ -11,11 +15,6 @@ use super::{
     context::Context,
     object::Executor,
     reboot::kexec,
-};
-use crate::{
-    adapters::{node, packages::plans, state_file},
-    dbus::{EXECUTOR_NAME, EXECUTOR_PATH},
-    observe::logging::chain,
 };
 
 /// The service goes away after this long without a call.

@@ -2,6 +2,20 @@
 
 use std::time::Duration;
 
+use lockkeeper_api::{
+    error::Error,
+    executor::{ApplyReport, RebootReport},
+};
+use lockkeeper_core::{
+    channel::paced::Paced, cycle::hook::Point, packages::canary::Ripe, reboot::stale::Report,
+    workloads::health::HealthReport,
+};
+use lockkeeper_host::{clock, command::own_program, node};
+use lockkeeper_images::{
+    image_plan::{self, ImagePlan},
+    storage::is_on_trial,
+};
+use lockkeeper_packages::{plans::Way, progress, running_script, snapshot};
 use tokio::time::timeout;
 use zbus::{Connection, message::Header};
 
@@ -11,13 +25,8 @@ use super::{
     container_images::{moving, pull, recreate},
     context::Context,
     cycle::{announce, confirm, hooks},
-    images::{
-        arrival,
-        image_plan::{self, ImagePlan},
-    },
     lock::gone,
     object::Executor,
-    own_unit,
     packages::{
         apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
         unfinished,
@@ -25,22 +34,7 @@ use super::{
     reboot::{evidence, request, soft, stale},
     workloads::{outlook, record, record_file, restore, verify},
 };
-use crate::{
-    adapters::{
-        clock,
-        image_slots::is_on_trial,
-        node,
-        packages::{plans::Way, progress, running_script, snapshot},
-    },
-    core::{
-        channel::paced::Paced, cycle::hook::Point, packages::canary::Ripe, reboot::stale::Report,
-        workloads::health::HealthReport,
-    },
-    dbus::{
-        error::Error,
-        executor::{ApplyReport, RebootReport},
-    },
-};
+use crate::image_arrival as arrival;
 
 /// The longest grace `Restore` accepts.
 const LONGEST_GRACE: Duration = Duration::from_secs(3600);
@@ -286,7 +280,7 @@ impl Executor {
     ) -> Result<(), Error> {
         let _call = self.admit(bus, &header).await?;
         let _turn = self.packages.preempt().await;
-        done(repair::repair(bus, &done(own_unit::own_program())?).await)
+        done(repair::repair(bus, &done(own_program())?).await)
     }
 
     async fn apply(
@@ -305,7 +299,7 @@ impl Executor {
             let reason = "a whole system is tried by a boot, and not installed".to_owned();
             return json(&ApplyReport::Refused { reason });
         }
-        let program = done(own_unit::own_program())?;
+        let program = done(own_program())?;
         json(&done(apply::apply(&self.run(bus, &program, &plan, Way::There)).await)?)
     }
 
@@ -328,7 +322,7 @@ impl Executor {
             }
             return json(&done(image.reboot(bus, &self.context.systemd, boot_id).await)?);
         }
-        let program = done(own_unit::own_program())?;
+        let program = done(own_program())?;
         let run = self.run(bus, &program, &plan, Way::There);
         json(&done(at_boot::reboot(&self.context, &run, boot_id).await)?)
     }
@@ -349,7 +343,7 @@ impl Executor {
             let reason = "an image is tried, and its plan is not known to it".to_owned();
             return json(&ApplyReport::Failed { reason, alone: false });
         }
-        let program = done(own_unit::own_program())?;
+        let program = done(own_program())?;
         json(&done(at_boot::finish(&self.run(bus, &program, &plan, Way::There)).await)?)
     }
 
@@ -362,7 +356,7 @@ impl Executor {
         let _call = self.admit(bus, &header).await?;
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
-        let program = done(own_unit::own_program())?;
+        let program = done(own_program())?;
         json(
             &undo::roll_back_failed(&self.context, &self.run(bus, &program, &plan, Way::Back))
                 .await?,
@@ -387,7 +381,7 @@ impl Executor {
         #[zbus(header)] header: Header<'_>,
     ) -> Result<String, Error> {
         let _call = self.admit(bus, &header).await?;
-        let (plan, program) = (plan_id(plan)?, done(own_unit::own_program())?);
+        let (plan, program) = (plan_id(plan)?, done(own_program())?);
         let _turns = (self.packages.preempt().await, self.rollback.lock().await);
         json(&rollback::roll_back(&self.context, &self.run(bus, &program, &plan, Way::Back)).await?)
     }

@@ -4,9 +4,8 @@
 
 use std::future::Future;
 
+use lockkeeper_api::error::Error;
 use tokio::sync::{Mutex, MutexGuard, Notify};
-
-use crate::dbus::error::Error;
 
 /// Serialises work on one resource. Background work gives way to the steps of a cycle.
 #[derive(Debug, Default)]

@@ -8,13 +8,10 @@ use hyper::{
     body::Bytes,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-
-use crate::{
-    adapters::lock::{
-        StoreError, Token,
-        fleetlock::wire::{DUPLICATE, GroupAnswer, HUB_HEADER, Problem, TOKEN_HEADER},
-    },
-    core::lock::semaphore::SlotsView,
+use lockkeeper_core::lock::semaphore::SlotsView;
+use lockkeeper_lock::{
+    StoreError, Token,
+    fleetlock::wire::{DUPLICATE, GroupAnswer, HUB_HEADER, Problem, TOKEN_HEADER},
 };
 
 /// An answer.

@@ -1,20 +1,16 @@
 //! Shows a group, and halts or resumes it: our addition to the protocol.
 
 use hyper::StatusCode;
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    history::Entry,
+    semaphore::{Halt, SlotsView},
+};
+use lockkeeper_host::clock;
+use lockkeeper_lock::fleetlock::wire::{ClientParams, GroupAnswer, GroupRequest, NONCE};
 use tracing::info;
 
 use super::{answer::Answer, handler::Handler};
-use crate::{
-    adapters::{
-        clock,
-        lock::fleetlock::wire::{ClientParams, GroupAnswer, GroupRequest, NONCE},
-    },
-    core::lock::{
-        change::{AdminOp, Change},
-        history::Entry,
-        semaphore::{Halt, SlotsView},
-    },
-};
 
 /// Entries of a group's history that are shown, the youngest.
 const LONGEST_HISTORY: usize = 1000;

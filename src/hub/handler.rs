@@ -6,21 +6,17 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
+use lockkeeper_core::lock::semaphore::{Holder, Refusal, SlotsView};
+use lockkeeper_host::clock;
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    fleetlock::wire::{ClientParams, FULL, HALTED, NONCE, QUEUED, SETTLING},
+    poll::Polled,
+};
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 use tracing::{info, warn};
 
 use super::{answer::Answer, rhythm::Rhythms, rules::Rules};
-use crate::{
-    adapters::{
-        clock,
-        lock::{
-            SlotStore, StoreError,
-            fleetlock::wire::{ClientParams, FULL, HALTED, NONCE, QUEUED, SETTLING},
-            poll::Polled,
-        },
-    },
-    core::lock::semaphore::{Holder, Refusal, SlotsView},
-};
 
 /// Who asks.
 #[derive(Clone, Debug)]

@@ -9,6 +9,10 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     header::AUTHORIZATION,
 };
+use lockkeeper_lock::fleetlock::wire::{
+    FLEET, GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, MESSAGES, NAME_HEADER, NODE,
+    NONCE_HEADER, PRE_REBOOT, STEADY_STATE,
+};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -16,10 +20,6 @@ use super::{
     answer::Answer,
     handler::{Client, Handler},
     secrets::Secrets,
-};
-use crate::adapters::lock::fleetlock::wire::{
-    FLEET, GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, MESSAGES, NAME_HEADER, NODE,
-    NONCE_HEADER, PRE_REBOOT, STEADY_STATE,
 };
 
 /// Bytes of a body, at most. A request has about a hundred.

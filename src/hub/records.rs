@@ -3,21 +3,17 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
+use lockkeeper_core::{
+    fleet::record::Relayed,
+    lock::semaphore::{MOST_GROUPS, is_group_name},
+};
+use lockkeeper_host::clock;
+use lockkeeper_lock::fleetlock::wire::{LONGEST_ID, NodeAnswer, NodeRequest};
+use lockkeeper_notify as notify;
 
 use super::{
     answer::Answer,
     handler::{Handler, failed},
-};
-use crate::{
-    adapters::{
-        clock,
-        lock::fleetlock::wire::{LONGEST_ID, NodeAnswer, NodeRequest},
-        notify,
-    },
-    core::{
-        fleet::record::Relayed,
-        lock::semaphore::{MOST_GROUPS, is_group_name},
-    },
 };
 
 impl Handler {

@@ -5,10 +5,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lockkeeper_lock::fleetlock::wire::ClientParams;
 use tokio::time::Instant;
 
 use super::rules::Rules;
-use crate::adapters::lock::fleetlock::wire::ClientParams;
 
 /// When each client asked last, and its longest pause.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::hub::Hub;
+use lockkeeper_config::hub::Hub;
 
 /// Who is not told when to ask again is waited for so long at first.
 const UNTOLD: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ impl Rules {
 
     /// How long somebody is waited for of whom it is not known when, or whether, he asks again.
     #[must_use]
-    pub fn first_ttl(&self) -> Duration {
+    pub(crate) fn first_ttl(&self) -> Duration {
         let told = Some(self.ask_again.saturating_mul(3)).filter(|told| !told.is_zero());
         told.unwrap_or(UNTOLD).min(self.ticket_ttl)
     }

@@ -9,16 +9,15 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use lockkeeper_config::hub::{Hub, Tls};
 use rustls::{
     RootCertStore, ServerConfig,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
 use sha2::Sha256;
 use tokio_rustls::TlsAcceptor;
-
-use crate::config::hub::{Hub, Tls};
 
 /// A token shorter than this is guessed sooner or later.
 const SHORTEST_TOKEN: usize = 16;
@@ -169,7 +168,7 @@ fn tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
 }
 
 fn tls(files: &Tls) -> Result<TlsAcceptor, SecretsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let wrong = |source| SecretsError::Tls { path: files.cert_file.clone(), source };
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()

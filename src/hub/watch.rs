@@ -2,16 +2,11 @@
 
 use std::time::Duration;
 
+use lockkeeper_config::hub::Hub;
+use lockkeeper_core::{fleet::overview::Fleet, lock::overdue::Overdue};
+use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_notify::{Courier, Sender};
 use tracing::debug;
-
-use crate::{
-    adapters::{
-        lock::{SlotStore, StoreError},
-        notify::{Courier, Sender},
-    },
-    config::hub::Hub,
-    core::{fleet::overview::Fleet, lock::overdue::Overdue},
-};
 
 const LOOK: Duration = Duration::from_secs(5);
 const NAME: &str = "the hub";

@@ -1,6 +1,6 @@
 //! What an admin may have configured for apt, which does not change what is promised here.
 
-use lockkeeper::dbus::executor::{ApplyReport, UndoReport};
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
 
 use crate::{apply, changes, check, staged, system::System, undo, updated};
 

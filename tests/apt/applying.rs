@@ -2,22 +2,18 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper::{
-    adapters::{
-        apt::{
-            plans::{self, Outcome, Way},
-            progress, repository, transaction,
-        },
-        clock,
-    },
-    config::settings::WithoutWayBack,
-    core::cycle::progress::Progress,
-    dbus::executor::{ApplyReport, UndoReport},
-    executor::packages::{
-        apply::{against, verify_installed},
-        run::transact,
-        stage::stage,
-    },
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::cycle::progress::Progress;
+use lockkeeper_executor::packages::{
+    apply::{against, verify_installed},
+    run::transact,
+    stage::stage,
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::apt::{
+    plans::{self, Outcome, Way},
+    progress, repository, transaction,
 };
 
 use crate::{

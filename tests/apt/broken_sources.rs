@@ -3,10 +3,8 @@
 use std::fs;
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper::{
-    core::{cycle::verdict::Word, packages::choice::Origins},
-    dbus::executor::{ApplyReport, CheckReport},
-};
+use lockkeeper_api::executor::{ApplyReport, CheckReport};
+use lockkeeper_core::{cycle::verdict::Word, packages::choice::Origins};
 
 use crate::{
     apply,

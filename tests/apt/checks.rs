@@ -2,12 +2,10 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper::{
-    adapters::apt::{apt_get::with_our_lists, plans},
-    config::settings::WithoutWayBack,
-    dbus::executor::ApplyReport,
-    executor::packages::stage::stage,
-};
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_executor::packages::stage::stage;
+use lockkeeper_packages::apt::{apt_get::with_our_lists, plans};
 
 use crate::{
     apply,

@@ -1,14 +1,12 @@
 //! Which packages are taken, and why the others are not.
 
-use lockkeeper::{
-    config::settings::{NewDependencies, Packages, Phased},
-    core::packages::{
-        canary::{Ripe, Soaking, Verified},
-        choice::{KeptBack, Origins},
-    },
-    dbus::executor::CheckReport,
-    executor::{Rules, packages::check},
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_config::settings::{NewDependencies, Packages, Phased};
+use lockkeeper_core::packages::{
+    canary::{Ripe, Soaking, Verified},
+    choice::{KeptBack, Origins},
 };
+use lockkeeper_executor::{Rules, packages::check};
 
 use crate::{
     apply,
@@ -329,10 +327,8 @@ async fn what_was_chosen_by_rules_is_applied_exactly() {
     let debian = Debian::new();
     let report = debian.with(Origins::Security).await;
     let id = report.plan.unwrap().id;
-    let without = lockkeeper::config::settings::WithoutWayBack::Allow;
-    lockkeeper::executor::packages::stage::stage(&debian.system.layout, &id, without)
-        .await
-        .unwrap();
+    let without = lockkeeper_config::settings::WithoutWayBack::Allow;
+    lockkeeper_executor::packages::stage::stage(&debian.system.layout, &id, without).await.unwrap();
     apply(&debian.system, &id).await;
     let version = |name: &str| debian.system.version(name);
     assert_eq!([version("base"), version("lib"), version("own")], ["ii 1.0", "ii 1.1", "ii 1.0"]);
@@ -346,16 +342,16 @@ async fn a_follower_takes_only_what_the_canary_has_verified() {
     let debian = Debian::new();
     let packages = Packages {
         origins: Origins::All,
-        ..lockkeeper::config::settings::Settings::default().packages
+        ..lockkeeper_config::settings::Settings::default().packages
     };
     let follow = Some("canary".to_owned());
     let rules = Rules {
         packages,
         follow,
         choice: "of the test".to_owned(),
-        containers: lockkeeper::config::settings::Settings::default().containers,
+        containers: lockkeeper_config::settings::Settings::default().containers,
         channel: None,
-        download: lockkeeper::config::settings::Settings::default().download,
+        download: lockkeeper_config::settings::Settings::default().download,
     };
     let layout = &debian.system.layout;
     let error = check::check(layout, &rules, None, None).await.unwrap_err().to_string();

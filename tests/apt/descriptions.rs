@@ -2,12 +2,10 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper::{
-    adapters::apt::AptError,
-    core::packages::plan::PlanId,
-    dbus::executor::{Back, PackageDetails, PlanDetails},
-    executor::packages::describe::{changelogs, describe},
-};
+use lockkeeper_api::executor::{Back, PackageDetails, PlanDetails};
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_executor::packages::describe::{changelogs, describe};
+use lockkeeper_packages::apt::AptError;
 
 use crate::{
     archive::{Archive, Package, run},

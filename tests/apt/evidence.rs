@@ -2,11 +2,12 @@
 
 use std::{cmp::Ordering, path::Path, process::Command};
 
-use lockkeeper::{
-    adapters::{deb_version, layout::Layout},
-    core::{packages::plan::PlanId, workloads::health::Evidence},
-    executor::reboot::evidence::reboot_evidence,
+use lockkeeper_core::{
+    packages::{deb_version, plan::PlanId},
+    workloads::health::Evidence,
 };
+use lockkeeper_executor::reboot::evidence::reboot_evidence;
+use lockkeeper_host::layout::Layout;
 
 use crate::{
     archive::{Archive, Package},

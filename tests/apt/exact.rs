@@ -11,17 +11,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lockkeeper::{
-    adapters::{
-        apt::{
-            exact::changed_since,
-            plans::{self, Way},
-            repository,
-        },
-        packages::{durable, way_back::How},
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_packages::{
+    apt::{
+        exact::changed_since,
+        plans::{self, Way},
+        repository,
     },
-    core::packages::plan::Plan,
-    dbus::executor::{ApplyReport, UndoReport},
+    durable,
+    way_back::How,
 };
 use rustix::fs::XattrFlags;
 

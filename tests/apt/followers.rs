@@ -1,13 +1,11 @@
 //! A follower of a canary, with an archive that keeps only the newest version.
 
-use lockkeeper::{
-    config::settings::{Packages, Settings, WithoutWayBack},
-    core::packages::{canary::Ripe, choice::Origins, plan::Plan},
-    dbus::executor::ApplyReport,
-    executor::{
-        Rules,
-        packages::{check::check, stage::stage},
-    },
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_config::settings::{Packages, Settings, WithoutWayBack};
+use lockkeeper_core::packages::{canary::Ripe, choice::Origins, plan::Plan};
+use lockkeeper_executor::{
+    Rules,
+    packages::{check::check, stage::stage},
 };
 
 use crate::{

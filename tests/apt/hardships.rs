@@ -2,13 +2,12 @@
 
 use std::fs;
 
-use lockkeeper::{
-    adapters::apt::{
-        plans::{self, Way},
-        repository,
-    },
-    core::packages::plan::Plan,
-    dbus::executor::{ApplyReport, UndoReport},
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::packages::undo::undo_report;
+use lockkeeper_packages::apt::{
+    plans::{self, Way},
+    repository,
 };
 
 use crate::{
@@ -244,7 +243,7 @@ async fn a_way_back_that_is_cut_off_is_gone_to_its_end_and_holds_outlive_it() {
         outcome = attempt(&system, &plan.id, Way::Back) => panic!("{outcome:?}"),
     }
     until("the apt that was cut off ends", || is_free(&system)).await;
-    let report: UndoReport = attempt(&system, &plan.id, Way::Back).await.into();
+    let report = undo_report(attempt(&system, &plan.id, Way::Back).await);
     assert_eq!(report, UndoReport::Undone);
     before.0.iter_mut().filter(|(name, _)| name == "many").for_each(|p| p.1 = "hi 1.0".into());
     assert_eq!(known(&system), before);
@@ -297,7 +296,7 @@ async fn a_way_back_that_is_cut_off_anywhere_ends_on_the_set_from_before() {
         }
         kill_all_of(&system);
         until("dpkg's lock is free", || is_free(&system)).await;
-        let report: UndoReport = attempt(&system, id, Way::Back).await.into();
+        let report = undo_report(attempt(&system, id, Way::Back).await);
         assert_eq!(report, UndoReport::Undone, "{cut}");
         assert_eq!(known(&system), before, "{cut}");
         assert_eq!(system.read("etc/beta"), "1.0", "{cut}");

@@ -3,10 +3,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
-use lockkeeper::{
-    adapters::apt::{plans, plans::Way},
-    dbus::executor::{ApplyReport, UndoReport},
-};
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_packages::apt::plans::{self, Way};
 
 use crate::{
     apply,

@@ -6,14 +6,12 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use lockkeeper::{
-    adapters::apt::{
-        plans::{self, Outcome, Way},
-        repository,
-    },
-    core::packages::plan::PlanId,
-    dbus::executor::ApplyReport,
-    executor::packages::run::transact,
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_executor::packages::run::transact;
+use lockkeeper_packages::apt::{
+    plans::{self, Outcome, Way},
+    repository,
 };
 
 use crate::{

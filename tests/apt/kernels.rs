@@ -2,12 +2,10 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper::{
-    adapters::packages::{self, kernels::Kernels},
-    core::packages::plan::Plan,
-    dbus::executor::ApplyReport,
-    executor::{cycle::confirm::confirm, packages::old_kernels},
-};
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::{cycle::confirm::confirm, packages::old_kernels};
+use lockkeeper_packages::{self as packages, kernels::Kernels, package_manager};
 
 use crate::{
     apply,
@@ -15,7 +13,6 @@ use crate::{
     check, staged,
     system::System,
 };
-use lockkeeper::adapters::package_manager;
 
 const LIMIT: Duration = Duration::from_secs(5);
 

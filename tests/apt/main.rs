@@ -42,19 +42,17 @@ mod variants;
 
 use std::{fs, path::Path, time::Duration};
 
-use crate::checking::{check, check_by};
 use archive::{Archive, Package};
-use lockkeeper::{
-    adapters::{
-        apt::plans::{self, Outcome, Way},
-        clock,
-    },
-    config::settings::WithoutWayBack,
-    core::packages::plan::{PackageChange, Plan, PlanId},
-    dbus::executor::{ApplyReport, UndoReport},
-    executor::packages::{run::transact, stage::stage},
-};
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
+use lockkeeper_executor::packages::{apply::apply_report, undo::undo_report};
+use lockkeeper_executor::packages::{run::transact, stage::stage};
+use lockkeeper_host::clock;
+use lockkeeper_packages::apt::plans::{self, Outcome, Way};
 use system::System;
+
+use crate::checking::{check, check_by};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -79,12 +77,12 @@ async fn staged(system: &System) -> Plan {
 
 /// As the transient unit does it, after the attempt has been counted.
 async fn apply(system: &System, id: &PlanId) -> ApplyReport {
-    attempt(system, id, Way::There).await.into()
+    apply_report(attempt(system, id, Way::There).await)
 }
 
 /// The same for the rollback.
 async fn undo(system: &System, id: &PlanId) -> UndoReport {
-    attempt(system, id, Way::Back).await.into()
+    undo_report(attempt(system, id, Way::Back).await)
 }
 
 async fn attempt(system: &System, id: &PlanId, way: Way) -> Outcome {

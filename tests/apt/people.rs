@@ -3,11 +3,12 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use lockkeeper::{
-    adapters::apt::simulation::{self, Simulation},
-    config::settings::Packages,
-    core::packages::choice::Origins,
-    dbus::executor::CheckReport,
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_config::settings::Packages;
+use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_packages::{
+    apt::simulation::{self, Simulation},
+    package_manager,
 };
 
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
     server::Server,
     system::System,
 };
-use lockkeeper::adapters::package_manager;
 
 const BOOKWORM: &str = "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n";
 
@@ -124,8 +124,8 @@ async fn the_second_of_two_mirrors_serves_when_the_first_is_dead() {
     };
     let report = check_by(&usual.system.layout, by_site).await.unwrap();
     let plan = report.plan.expect("a plan");
-    let without = lockkeeper::config::settings::WithoutWayBack::Allow;
-    lockkeeper::executor::packages::stage::stage(&usual.system.layout, &plan.id, without)
+    let without = lockkeeper_config::settings::WithoutWayBack::Allow;
+    lockkeeper_executor::packages::stage::stage(&usual.system.layout, &plan.id, without)
         .await
         .unwrap();
 }

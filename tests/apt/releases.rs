@@ -5,33 +5,29 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::{
-        channel::publisher::{Lifetimes, Publisher},
-        clock,
-        packages::{self as managers, plans},
+use lockkeeper_api::executor::{ApplyReport, CheckReport};
+use lockkeeper_config::settings::{Channel, Packages, Settings, WithoutWayBack};
+use lockkeeper_core::{
+    channel::{
+        archive,
+        followed::Report,
+        listing::{Back, Offer},
+        release::{self, Release, Set},
+        rollout::Rollout,
     },
-    config::settings::{Channel, Packages, Settings, WithoutWayBack},
-    core::{
-        channel::{
-            archive,
-            followed::Report,
-            listing::{Back, Offer},
-            release::{self, Release, Set},
-            rollout::Rollout,
-        },
-        packages::{
-            choice::{Code, Origins},
-            plan::{Plan, SystemImage},
-        },
-    },
-    dbus::executor::{ApplyReport, CheckReport},
-    executor::{
-        Rules,
-        channel::{self, Places},
-        packages::{apply as verb, check, describe::describe, stage::stage},
+    packages::{
+        choice::{Code, Origins},
+        plan::{Plan, SystemImage},
     },
 };
+use lockkeeper_executor::{
+    Rules,
+    channel::{self, Places},
+    packages::{apply as verb, check, describe::describe, stage::stage},
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::{self as managers, plans};
+use lockkeeper_publish::{Lifetimes, Publisher};
 use semver::Version;
 use tempfile::TempDir;
 

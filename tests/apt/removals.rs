@@ -1,12 +1,10 @@
 //! `packages.removals = "allow"`: what goes for an update, what never does, and how it comes back.
 
-use lockkeeper::{
-    adapters::apt::{plans, repository},
-    config::settings::{Packages, Removals, WithoutWayBack},
-    core::packages::plan::Plan,
-    dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::packages::stage::stage,
-};
+use lockkeeper_api::executor::{ApplyReport, CheckReport, UndoReport};
+use lockkeeper_config::settings::{Packages, Removals, WithoutWayBack};
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::packages::stage::stage;
+use lockkeeper_packages::apt::{plans, repository};
 
 use crate::{
     apply,

@@ -2,22 +2,20 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use lockkeeper::{
-    adapters::{
-        apt::{plans, repository},
-        clock,
-        packages::faulty,
-    },
-    config::settings::WithoutWayBack,
-    core::packages::{choice::Code, plan::Plan},
-    dbus::{
-        executor::{ApplyReport, UndoReport},
-        rollback::RollbackPreview,
-    },
-    executor::{
-        cycle::confirm::confirm_and_keep,
-        packages::{rollback, stage::stage},
-    },
+use lockkeeper_api::{
+    executor::{ApplyReport, UndoReport},
+    rollback::RollbackPreview,
+};
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::{choice::Code, plan::Plan};
+use lockkeeper_executor::{
+    cycle::confirm::confirm_and_keep,
+    packages::{rollback, stage::stage},
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::{
+    apt::{plans, repository},
+    faulty,
 };
 use sha2::{Digest, Sha256};
 

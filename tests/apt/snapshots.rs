@@ -8,29 +8,25 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::{
-    adapters::{
-        layout::Layout,
-        packages::{
-            PackageError, durable,
-            plans::{self, Way},
-            snapshot,
-        },
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::{Snapshot, WithoutWayBack};
+use lockkeeper_core::{
+    packages::plan::{Plan, PlanId},
+    workloads::health::Evidence,
+};
+use lockkeeper_executor::{
+    cycle::confirm::{confirm, confirm_and_keep},
+    packages::{
+        apply::verify_installed,
+        stage::{arrange, stage},
     },
-    config::settings::{Snapshot, WithoutWayBack},
-    core::{
-        packages::plan::{Plan, PlanId},
-        workloads::health::Evidence,
-    },
-    dbus::executor::{ApplyReport, UndoReport},
-    executor::{
-        cycle::confirm::{confirm, confirm_and_keep},
-        packages::{
-            apply::verify_installed,
-            stage::{arrange, stage},
-        },
-        reboot::evidence::reboot_evidence,
-    },
+    reboot::evidence::reboot_evidence,
+};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{
+    PackageError, durable,
+    plans::{self, Way},
+    snapshot,
 };
 
 use crate::{

@@ -6,20 +6,18 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::{
-    adapters::{
-        apt::{
-            AptError,
-            plans::{self, Outcome, Way},
-            repository,
-        },
-        layout::Layout,
-        packages::way_back::How,
+use lockkeeper_api::executor::{ApplyReport, CheckReport, UndoReport};
+use lockkeeper_config::settings::{OnFailure, Packages, WithoutWayBack};
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::packages::stage::stage;
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{
+    apt::{
+        AptError,
+        plans::{self, Outcome, Way},
+        repository,
     },
-    config::settings::{OnFailure, Packages, WithoutWayBack},
-    core::packages::plan::Plan,
-    dbus::executor::{ApplyReport, CheckReport, UndoReport},
-    executor::packages::stage::stage,
+    way_back::How,
 };
 
 use crate::{

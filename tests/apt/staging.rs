@@ -2,22 +2,18 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
-use lockkeeper::{
-    adapters::{
-        apt::{
-            AptError,
-            plans::{self, Outcome, Way},
-            repository,
-        },
-        layout::Layout,
-    },
-    config::settings::WithoutWayBack,
-    core::packages::plan::PlanId,
-    dbus::executor::ApplyReport,
-    executor::{
-        cycle::confirm::confirm,
-        packages::{run::transact, stage::stage},
-    },
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_executor::{
+    cycle::confirm::confirm,
+    packages::{run::transact, stage::stage},
+};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::apt::{
+    AptError,
+    plans::{self, Outcome, Way},
+    repository,
 };
 
 use crate::{apply, archive::Package, files, plan, refused, staged, updated};

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use lockkeeper::{
-    config::settings::Packages, core::packages::choice::Origins, dbus::executor::CheckReport,
-};
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_config::settings::Packages;
+use lockkeeper_core::packages::choice::Origins;
 
 use crate::{
     archive::{Archive, Package},

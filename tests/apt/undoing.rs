@@ -6,13 +6,12 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::{
-    adapters::{apt::plans, layout::Layout, packages::way_back::How},
-    config::settings::WithoutWayBack,
-    core::packages::plan::PlanId,
-    dbus::executor::{ApplyReport, UndoReport},
-    executor::packages::stage::stage,
-};
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_executor::packages::stage::stage;
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{apt::plans, way_back::How};
 
 use crate::{
     apply,
@@ -202,7 +201,7 @@ async fn a_newer_stage_does_not_take_the_way_back_of_what_is_not_confirmed() {
     assert_eq!(known(&system), before);
 
     // Once confirmed, it makes way.
-    lockkeeper::executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
+    lockkeeper_executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
     staged(&system).await;
     assert!(!system.layout.plan(&plan.id).exists());
 }

@@ -1,11 +1,10 @@
 //! Somebody upgrades the system to the next release of its distribution, step by step.
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::{apt::upgrade, packages},
-    core::packages::choice::{Code, Origins},
-    dbus::executor::CheckReport,
-};
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_core::packages::choice::{Code, Origins};
+use lockkeeper_host::os_release;
+use lockkeeper_packages::apt::upgrade;
 
 use crate::{
     archive::{Archive, Package},
@@ -92,7 +91,7 @@ async fn who_says_that_the_upgrade_is_done_has_the_rest_of_it() {
             "trixie",
             "anna",
             Timestamp::UNIX_EPOCH,
-            &packages::distribution(layout),
+            &os_release::distribution(layout),
         );
         upgrade::remember(layout, &memory).unwrap();
         said

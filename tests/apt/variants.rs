@@ -3,13 +3,11 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper::{
-    adapters::{deb_version, package_manager},
-    config::settings::{Packages, Settings},
-    core::packages::{canary::Ripe, choice::Origins},
-    dbus::executor::{ApplyReport, UndoReport},
-    executor::{Rules, packages},
-};
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::{Packages, Settings};
+use lockkeeper_core::packages::{canary::Ripe, choice::Origins, deb_version};
+use lockkeeper_executor::{Rules, packages};
+use lockkeeper_packages::package_manager;
 use tempfile::TempDir;
 
 use crate::{

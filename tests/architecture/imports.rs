@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 
-/// A path from the crate's root: `core::time::Now` is `["core", "time", "Now"]`.
+/// A path that begins with the crate's folder: `core::time::Now` is `["core", "time", "Now"]`.
 pub type Name = Vec<String>;
 
 /// The files that each file uses.
@@ -69,7 +69,7 @@ impl Tree<'_> {
         let child = [file, &path[..1]].concat();
         let import = self.imported.get(&(file.to_vec(), first.clone()));
         match first.as_str() {
-            "crate" => self.home(&[], rest),
+            "crate" => self.home(&file[..1], rest),
             "super" => self.home(file.split_last()?.1, rest),
             "self" => self.home(file, rest),
             _ if self.files.contains_key(&child) => self.home(&child, rest),
@@ -117,9 +117,9 @@ fn a_circle_is_found_however_it_is_spelled() {
     };
     assert_eq!(circle_with("pub struct Two { one: u8 }"), None);
     for back in [
-        "fn f(_: crate::a::one::One) {}",
+        "fn f(_: crate::one::One) {}",
         "use super::One;\nfn f(_: One) {}",
-        "use crate::{a::{one::{self}}};\nfn f(_: one::One) {}",
+        "use crate::{one::{self}};\nfn f(_: one::One) {}",
         "use super::one::One as First;\nfn f(_: First) {}",
     ] {
         assert_eq!(circle_with(back).unwrap(), ["a::one", "a::two", "a::one"], "{back}");

@@ -1,13 +1,15 @@
 //! `rebootctl balancer` on a real etcd, with the keys that the agents write.
 #![expect(clippy::disallowed_methods, reason = "runs the program")]
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::PathBuf,
+    process::{Child, Command, Output, Stdio},
+    time::Duration,
+};
 
-use lockkeeper::adapters::lock::{
+use lockkeeper_lock::{
     NodeRecord, SlotStore,
     etcd::{Access, EtcdStore},
 };

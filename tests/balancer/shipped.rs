@@ -1,11 +1,13 @@
 //! The shipped resources, as the real nginx and haproxy see what is made of them.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use lockkeeper::adapters::confd::{Delivered, deliver};
-use lockkeeper::config::confd::{Resource, load};
-use lockkeeper::core::template::Keys;
+use lockkeeper_config::confd::{Resource, load};
+use lockkeeper_core::template::Keys;
+use lockkeeper_rebootctl::confd::{Delivered, deliver};
 
 /// A copy of what is shipped, which writes into its own folder and reloads nothing.
 struct Bench {
@@ -89,7 +91,7 @@ async fn nginx_takes_the_nodes_in_service_and_never_none() {
     assert_eq!(bench.reloads(), ["nginx.service"]);
 
     let error = deliver(nginx, &keys(["down", "draining", "draining"])).await.unwrap_err();
-    let said = lockkeeper::observe::logging::chain(&error);
+    let said = lockkeeper_core::error::chain(&error);
     assert!(said.contains("check_cmd failed") && said.contains("no servers are inside"), "{said}");
     assert_eq!((bench.made("nginx"), bench.reloads().len()), (made, 1));
     assert_eq!(bench.hidden(), [""; 0].map(PathBuf::from));
@@ -106,7 +108,7 @@ async fn haproxy_takes_the_nodes_in_service_and_never_none() {
     assert!(made.ends_with(expected), "{made}");
     assert_eq!(bench.reloads(), ["haproxy.service"]);
     let error = deliver(haproxy, &keys(["down"; 3])).await.unwrap_err();
-    let said = lockkeeper::observe::logging::chain(&error);
+    let said = lockkeeper_core::error::chain(&error);
     assert!(said.contains(": no machine is in service"), "{said}");
     assert_eq!((bench.made("haproxy"), bench.reloads().len()), (made, 1));
 }

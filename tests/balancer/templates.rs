@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper::core::template::{Keys, Template, Value};
+use lockkeeper_core::template::{Keys, Template, Value};
 
 const KEYS: &[(&str, &str)] = &[
     ("/address/a", "192.0.2.1"),

@@ -2,15 +2,9 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper::adapters::{
-    channel::{
-        Reason,
-        client::Client,
-        folder::Folder,
-        publisher::{Lifetimes, Publisher, Whose},
-    },
-    clock,
-};
+use lockkeeper_channel::{Reason, client::Client, folder::Folder};
+use lockkeeper_host::clock;
+use lockkeeper_publish::{Lifetimes, Publisher, Whose};
 use serde_json::json;
 
 use super::{
@@ -185,7 +179,7 @@ async fn a_key_that_was_changed_signs_nothing_any_more() {
     let text = fs::read(&snapshot).unwrap();
     forge(&stolen, &[&new], |signed| {
         use sha2::Digest as _;
-        let digest = lockkeeper::core::digest::hex(&sha2::Sha256::digest(&text));
+        let digest = lockkeeper_core::digest::hex(&sha2::Sha256::digest(&text));
         signed["meta"]["snapshot.json"]["length"] = json!(text.len());
         signed["meta"]["snapshot.json"]["hashes"]["sha256"] = json!(digest);
     });
@@ -307,7 +301,7 @@ async fn only_what_can_be_obeyed_is_obeyed() {
 /// Signs another text under a name, as an admin might by mistake.
 fn replace_target(lab: &Lab, name: &str, text: &[u8]) {
     use sha2::Digest as _;
-    let digest = |text: &[u8]| lockkeeper::core::digest::hex(&sha2::Sha256::digest(text));
+    let digest = |text: &[u8]| lockkeeper_core::digest::hex(&sha2::Sha256::digest(text));
     fs::write(lab.folder().join("public/targets").join(format!("{}.{name}", digest(text))), text)
         .unwrap();
     let number = |name: &str, role: &str| -> u64 {

@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use lockkeeper::adapters::channel::{Reason, client::Client, remote::Remote};
+use lockkeeper_channel::{Reason, client::Client};
+use lockkeeper_download::remote::Remote;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::TlsAcceptor;
 
@@ -148,7 +149,7 @@ async fn nobody_is_led_from_tls_to_plain_http() {
 
 /// A server's certificate, and the file with it.
 fn tls(folder: &Path) -> (TlsAcceptor, std::path::PathBuf) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let ca = folder.join("ca.pem");
     fs::write(&ca, made.cert.pem()).unwrap();

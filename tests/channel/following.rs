@@ -3,20 +3,15 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper::{
-    adapters::{
-        channel::{
-            ChannelError, Reason,
-            client::Client,
-            folder::Folder,
-            look::{Look, look},
-            remote::Remote,
-            spool::Spool,
-        },
-        clock,
-    },
-    core::channel::choose::Node,
+use lockkeeper_channel::{
+    ChannelError, Reason,
+    client::Client,
+    folder::Folder,
+    look::{Look, look},
 };
+use lockkeeper_core::channel::choose::Node;
+use lockkeeper_download::{remote::Remote, spool::Spool};
+use lockkeeper_host::clock;
 use semver::Version;
 use tough::Transport;
 

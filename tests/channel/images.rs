@@ -7,16 +7,12 @@ use std::{
     path::PathBuf,
 };
 
-use lockkeeper::{
-    adapters::{
-        channel::{Reason, pieces, remote::Remote},
-        clock,
-        image_slots::Place,
-        pieces::wire,
-    },
-    core::{channel::index::Index, images::Name, packages::plan::SystemImage},
-    executor::images::image_slots::incoming::Incoming,
-};
+use lockkeeper_channel::Reason;
+use lockkeeper_core::{channel::index::Index, images::Name, packages::plan::SystemImage};
+use lockkeeper_download::{pieces, remote::Remote};
+use lockkeeper_host::clock;
+use lockkeeper_images::{slots::incoming::Incoming, storage::Place};
+use lockkeeper_pieces::wire;
 
 use super::{
     lab::{Lab, MANNERS},
@@ -261,7 +257,7 @@ async fn an_image_that_is_there_is_not_packed_again_and_a_mirror_has_it() {
     let copy = machine.lab.dir.path().join("copy");
     let root = machine.lab.dir.path().join("root.json");
     let remote = machine.lab.remote();
-    lockkeeper::adapters::channel::mirror::mirror(remote, &root, &copy).await.unwrap();
+    lockkeeper_publish::mirror::mirror(remote, &root, &copy).await.unwrap();
     let one = fs::read(copy.join(&machine.path)).unwrap();
     let other = fs::read(machine.lab.folder().join("public").join(&machine.path)).unwrap();
     assert!(one == other);

@@ -9,22 +9,18 @@ use std::{
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::{
-        channel::{
-            ChannelError, Reason,
-            client::{Channel, Client},
-            publisher::{Lifetimes, Publisher},
-            remote::{Manners, Remote},
-        },
-        clock,
-    },
-    core::channel::{
-        listing::Offer,
-        release::{Package, Release, Set},
-        rollout::Rollout,
-    },
+use lockkeeper_channel::{
+    ChannelError, Reason,
+    client::{Channel, Client},
 };
+use lockkeeper_core::channel::{
+    listing::Offer,
+    release::{Package, Release, Set},
+    rollout::Rollout,
+};
+use lockkeeper_download::remote::{Manners, Remote};
+use lockkeeper_host::clock;
+use lockkeeper_publish::{Lifetimes, Publisher};
 use olpc_cjson::CanonicalFormatter;
 use semver::Version;
 use serde::Serialize as _;
@@ -170,10 +166,10 @@ pub fn pair(path: &Path) -> Ed25519KeyPair {
 pub fn public(pair: &Ed25519KeyPair) -> (String, Value) {
     let key = serde_json::json!({
         "keytype": "ed25519", "scheme": "ed25519",
-        "keyval": { "public": lockkeeper::core::digest::hex(pair.public_key().as_ref()) },
+        "keyval": { "public": lockkeeper_core::digest::hex(pair.public_key().as_ref()) },
     });
     let key: tough::schema::key::Key = serde_json::from_value(key).unwrap();
-    let id = lockkeeper::core::digest::hex(&key.key_id().unwrap());
+    let id = lockkeeper_core::digest::hex(&key.key_id().unwrap());
     (id, serde_json::to_value(key).unwrap())
 }
 
@@ -186,7 +182,7 @@ pub fn forge(path: &Path, keys: &[&Ed25519KeyPair], change: impl FnOnce(&mut Val
         serde_json::Serializer::with_formatter(&mut bytes, CanonicalFormatter::new());
     document["signed"].serialize(&mut canonical).unwrap();
     let signature = |pair: &&Ed25519KeyPair| {
-        let made = lockkeeper::core::digest::hex(pair.sign(&bytes).as_ref());
+        let made = lockkeeper_core::digest::hex(pair.sign(&bytes).as_ref());
         serde_json::json!({ "keyid": public(pair).0, "sig": made })
     };
     document["signatures"] = keys.iter().map(signature).collect();

@@ -2,21 +2,19 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper::{
-    adapters::channel::omaha::{Client, Server},
-    config::settings::{Channel, Pacer},
-    core::{
-        channel::{
-            omaha::{
-                news::News,
-                response::{Offer, Response},
-                when::When,
-            },
-            paced::Paced,
+use lockkeeper_config::settings::{Channel, Pacer};
+use lockkeeper_core::{
+    channel::{
+        omaha::{
+            news::News,
+            response::{Offer, Response},
+            when::When,
         },
-        cycle::state::Cause,
+        paced::Paced,
     },
+    cycle::state::Cause,
 };
+use lockkeeper_download::omaha::{Client, Server};
 use semver::Version;
 use tempfile::TempDir;
 

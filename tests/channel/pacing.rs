@@ -2,17 +2,10 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lockkeeper::{
-    adapters::{
-        channel::{
-            client::Client,
-            graph::{Asking, ask},
-            look::look,
-        },
-        clock,
-    },
-    core::channel::{choose::Node, paced::Paced},
-};
+use lockkeeper_channel::{client::Client, look::look};
+use lockkeeper_core::channel::{choose::Node, paced::Paced};
+use lockkeeper_download::graph::{Asking, ask};
+use lockkeeper_host::clock;
 use semver::Version;
 
 use super::{

@@ -2,17 +2,11 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use lockkeeper::{
-    adapters::{
-        channel::{
-            bring::bring,
-            publisher::{Lifetimes, Publisher},
-        },
-        clock,
-    },
-    config::settings::Channel,
-    core::channel::choose::Node,
-};
+use lockkeeper_config::settings::Channel;
+use lockkeeper_core::channel::choose::Node;
+use lockkeeper_download::bring::bring;
+use lockkeeper_host::clock;
+use lockkeeper_publish::{Lifetimes, Publisher};
 use semver::Version;
 
 use super::{
@@ -119,12 +113,8 @@ async fn a_mirror_that_has_stood_still_does_not_hide_a_good_one() {
         pacer: None,
         within: None,
     };
-    let node = Node::of(
-        &lockkeeper::core::channel::followed::Memory::default(),
-        "0123".into(),
-        None,
-        None,
-    );
+    let node =
+        Node::of(&lockkeeper_core::channel::followed::Memory::default(), "0123".into(), None, None);
     let node = node.unwrap();
     let new = Version::new(1, 1, 0);
     bring(&state, &channel(&[&lab.server]), &MANNERS, &node).await.unwrap();

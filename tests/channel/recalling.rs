@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lockkeeper::{
-    adapters::clock,
-    core::channel::{
-        choose::{Node, choose},
-        listing::Listing,
-    },
+use lockkeeper_core::channel::{
+    choose::{Node, choose},
+    listing::Listing,
 };
+use lockkeeper_host::clock;
 use semver::Version;
 
 use super::cli::{SET, done, refused};

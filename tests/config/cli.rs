@@ -2,7 +2,7 @@
 
 use clap::Args;
 use jiff::Timestamp;
-use lockkeeper::cli::{
+use lockkeeper_rebootctl::{
     config::{self as config_command, ConfigArgs},
     windows::{self, Here, WindowsArgs},
 };

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper::{
-    config::{self, Loaded, PRECEDENCE, known_keys, settings::Settings},
-    core::window::HORIZON,
-};
+use lockkeeper_config::{self as config, Loaded, PRECEDENCE, known_keys, settings::Settings};
+use lockkeeper_core::window::HORIZON;
 
 use super::Machine;
 

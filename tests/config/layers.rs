@@ -2,7 +2,7 @@
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
-use lockkeeper::config::{self, Kind, settings::Settings};
+use lockkeeper_config::{self as config, Kind, settings::Settings};
 
 use super::{ETC, Machine};
 

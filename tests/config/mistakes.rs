@@ -1,6 +1,6 @@
 //! Mistakes: each is told with its place, what is wrong, and what to do.
 
-use lockkeeper::config::Kind;
+use lockkeeper_config::Kind;
 use proptest::prelude::*;
 
 use super::{ETC, Machine, etc, mistakes, told};

@@ -5,7 +5,8 @@ use std::{
     os::unix::fs::{PermissionsExt as _, chown, symlink},
 };
 
-use lockkeeper::adapters::{accounts::Credentials, named_files::agent_problems};
+use lockkeeper_host::accounts::Credentials;
+use lockkeeper_named_files::agent_problems;
 
 use super::{ETC, Machine};
 

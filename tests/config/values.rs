@@ -3,22 +3,20 @@
 use std::{path::Path, time::Duration};
 
 use jiff::civil::{Weekday, date, time};
-use lockkeeper::{
-    config::{
-        self, Loaded, Origin, duration,
-        probes::{Probe, Target},
-        rate::Rate,
-        settings::{
-            ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure,
-            Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
-        },
+use lockkeeper_config::{
+    self as config, Loaded, Origin, duration,
+    probes::{Probe, Target},
+    rate::Rate,
+    settings::{
+        ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, Phased,
+        Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
     },
-    core::{
-        fleet::missed::Rules,
-        packages::choice::Origins,
-        reboot::{reboot_kind::Fast, stale::Mode},
-        window::Monthly,
-    },
+};
+use lockkeeper_core::{
+    fleet::missed::Rules,
+    packages::choice::Origins,
+    reboot::{reboot_kind::Fast, stale::Mode},
+    window::Monthly,
 };
 use proptest::prelude::*;
 

@@ -1,6 +1,6 @@
 //! `rebootctl run`, and reboots that nobody took a slot for.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         command::{Caller, Command, News, Turn},
         event::{Ask, Event, Outcome},

@@ -2,20 +2,18 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lockkeeper::{
-    adapters::hardware::mac_addresses,
-    core::{
-        cycle::{
-            adopt::{Startup, adopt, joins_queue, renew_nonce},
-            effect::Effect,
-            explain::explain,
-            identity::{Fingerprint, Origin},
-            resume::resume,
-            state::{Phase, State},
-        },
-        lock::semaphore::Holder,
+use lockkeeper_core::{
+    cycle::{
+        adopt::{Startup, adopt, joins_queue, renew_nonce},
+        effect::Effect,
+        explain::explain,
+        identity::{Fingerprint, Origin},
+        resume::resume,
+        state::{Phase, State},
     },
+    lock::semaphore::Holder,
 };
+use lockkeeper_host::hardware::mac_addresses;
 
 use crate::{
     claims,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper::core::cycle::{
+use lockkeeper_core::cycle::{
     event::{Ask, Event, Outcome},
     state::{Cause, Ended, Phase, SupplyTask, Task},
 };

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::verdict::{Concern, Word},
     doctor::{
         Agent, Facts, Finding, Machine, Mode, Neighbours, Severity, Store, examine, in_trouble,

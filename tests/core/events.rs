@@ -1,7 +1,6 @@
 //! The columns of the table: every event and every answer, in each variant that matters.
 
-use crate::by_hand;
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         command::News,
         effect::EffectId,
@@ -13,7 +12,10 @@ use lockkeeper::core::{
     workloads::health::{Awaited, Evidence, HealthReport},
 };
 
-use crate::support::{CHOICE, NIGHT, done, plan, rollback_request, wall};
+use crate::{
+    by_hand,
+    support::{CHOICE, NIGHT, done, plan, rollback_request, wall},
+};
 
 /// The id of an effect that nobody waits for.
 pub const STALE: EffectId = EffectId(3);

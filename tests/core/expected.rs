@@ -1,6 +1,6 @@
 //! The rows that matter most, spelled out: blessing the golden record does not change these.
 
-use lockkeeper::core::cycle::{resume::resume, step::step};
+use lockkeeper_core::cycle::{resume::resume, step::step};
 
 use crate::{
     events,

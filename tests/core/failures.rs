@@ -2,22 +2,20 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    core::{
-        cycle::{
-            event::Outcome,
-            explain::explain,
-            reason,
-            resume::resume,
-            state::{Phase, State, Task},
-            step::step,
-            verdict::{Verdict, Word},
-        },
-        packages::stalled::{Process, Script, ScriptWatch},
-        time::Now,
-        workloads::health::{Evidence, HealthReport},
+use lockkeeper_api::executor::{UndoAnswer, UndoReport};
+use lockkeeper_core::{
+    cycle::{
+        event::Outcome,
+        explain::explain,
+        reason,
+        resume::resume,
+        state::{Phase, State, Task},
+        step::step,
+        verdict::{Verdict, Word},
     },
-    dbus::executor::{UndoAnswer, UndoReport},
+    packages::stalled::{Process, Script, ScriptWatch},
+    time::Now,
+    workloads::health::{Evidence, HealthReport},
 };
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, fs, path::PathBuf};
 
-use lockkeeper::core::cycle::{
+use lockkeeper_core::cycle::{
     resume::resume,
     state::{Phase, State, SupplyTask, Task},
     step::{Step, step},

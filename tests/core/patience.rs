@@ -1,6 +1,6 @@
 //! What is still starting has not failed: no time limit, no undo and no reboot interrupts it.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         event::{Event, Outcome},
         explain::explain,

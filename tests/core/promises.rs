@@ -1,6 +1,6 @@
 //! What holds for every row, whatever the golden record says.
 
-use lockkeeper::core::cycle::{
+use lockkeeper_core::cycle::{
     effect::{Effect, EffectId},
     event::Event,
     invariants::step_keeps_promises,

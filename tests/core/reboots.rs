@@ -1,6 +1,6 @@
 //! Nobody's installation is cut in two by a reboot, and reboots have an end.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         blocker::Blocker,
         effect::EffectId,

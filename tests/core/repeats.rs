@@ -1,6 +1,6 @@
 //! Effects that are ordered again: after a failure, or at an administrator's request.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::EffectId,
         event::{Ask, Event, Outcome},

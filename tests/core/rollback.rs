@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         blocker::{Blocker, Kind},
         effect::Effect,

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{by_hand, rollback};
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::EffectId,
         policy::Policy,
@@ -20,8 +19,9 @@ use lockkeeper::core::{
     workloads::health::Evidence,
 };
 
-use crate::support::{
-    CHOICE, NIGHT, NOON, boot, image, job, now, plan, policy, quiet, running, staged,
+use crate::{
+    by_hand, rollback,
+    support::{CHOICE, NIGHT, NOON, boot, image, job, now, plan, policy, quiet, running, staged},
 };
 
 /// One row's beginning: what the agent knows, what the admin wants, and when it is.

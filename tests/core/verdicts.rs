@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         event::Event,
         explain::{Explanation, explain},
@@ -101,13 +101,12 @@ fn idle_cases() -> Vec<Case> {
     let mut checked = quiet(open());
     checked.supply.last_ok = Some(wall(NIGHT - 60));
     let mut checking = quiet(open());
-    checking.supply.task =
-        SupplyTask::Checking { id: lockkeeper::core::cycle::effect::EffectId(7) };
+    checking.supply.task = SupplyTask::Checking { id: lockkeeper_core::cycle::effect::EffectId(7) };
     let mut hanging = checking.clone();
     hanging.supply.next_check = Mono(10_000_000 - 7 * 60_000);
     let mut staging = quiet(open());
     staging.supply.task = SupplyTask::Staging {
-        id: lockkeeper::core::cycle::effect::EffectId(7),
+        id: lockkeeper_core::cycle::effect::EffectId(7),
         plan: plan(1),
         choice: CHOICE.to_owned(),
     };
@@ -257,12 +256,12 @@ fn phase_cases() -> Vec<Case> {
         case(
             "returning",
             "into service",
-            Phase::Returning { job: p(), ended: lockkeeper::core::cycle::state::Ended::Done },
+            Phase::Returning { job: p(), ended: lockkeeper_core::cycle::state::Ended::Done },
         ),
         case(
             "releasing",
             "slot back",
-            Phase::Releasing { job: p(), ended: lockkeeper::core::cycle::state::Ended::Done },
+            Phase::Releasing { job: p(), ended: lockkeeper_core::cycle::state::Ended::Done },
         ),
         case("undoing", "web.service", undoing),
         case("failed", "is being halted", failed(false)),
@@ -277,7 +276,7 @@ fn cases() -> Vec<Case> {
 #[test]
 fn each_wait_has_its_word_and_its_sentence() {
     for case in cases() {
-        let policy = lockkeeper::core::cycle::policy::Policy {
+        let policy = lockkeeper_core::cycle::policy::Policy {
             act: case.act,
             schedule: case.schedule,
             ..policy("web-1")
@@ -313,7 +312,7 @@ fn what_else_an_admin_should_know_is_said_beside_the_verdict() {
                 image: false,
                 ..Job::default()
             },
-            ended: lockkeeper::core::cycle::state::Ended::Done,
+            ended: lockkeeper_core::cycle::state::Ended::Done,
         },
     );
     retrying.task = Task::Later {
@@ -332,7 +331,7 @@ fn what_else_an_admin_should_know_is_said_beside_the_verdict() {
 fn every_state_the_table_reaches_has_a_verdict_that_the_manual_knows() {
     let listed = documented();
     let check = |state: &State,
-                 policy: &lockkeeper::core::cycle::policy::Policy,
+                 policy: &lockkeeper_core::cycle::policy::Policy,
                  now,
                  name: &str| {
         let explanation = explain(state, policy, now);

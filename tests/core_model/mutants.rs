@@ -1,7 +1,7 @@
 //! Wrong agents and wrong stores, each of which the search must find out: a search that finds nothing
 //! says nothing.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         event::{Event, Outcome},

@@ -1,14 +1,12 @@
 //! What a check proposes, and what it keeps back for which reason.
 
-use lockkeeper::{
-    adapters::packages::PackageError,
-    config::settings::{NewDependencies, Removals},
-    core::packages::{
-        canary::Ripe,
-        choice::{KeptBack, Origins},
-    },
-    executor::{Rules, packages::check as verb, reboot::evidence::reboot_evidence},
+use lockkeeper_config::settings::{NewDependencies, Removals};
+use lockkeeper_core::packages::{
+    canary::Ripe,
+    choice::{KeptBack, Origins},
 };
+use lockkeeper_executor::{Rules, packages::check as verb, reboot::evidence::reboot_evidence};
+use lockkeeper_packages::PackageError;
 use sha2::{Digest, Sha256};
 
 use crate::{
@@ -63,7 +61,7 @@ async fn a_check_proposes_exact_packages_and_says_why_the_rest_is_kept_back() {
     let plan = report.plan.unwrap();
     assert_eq!(changes(&plan), ["alpha 1-1 > 2-1", "beta 1-1 > 1:2-1", "fresh - > 1-1"]);
     let file = std::fs::read(repository.tree().join("beta-2-1.noarch.rpm")).unwrap();
-    let digest = lockkeeper::core::digest::hex(&Sha256::digest(&file));
+    let digest = lockkeeper_core::digest::hex(&Sha256::digest(&file));
     let beta = &plan.packages[1];
     assert_eq!((&beta.sha256, beta.size), (&digest, file.len() as u64));
     assert_eq!((beta.arch.as_str(), beta.origin.as_str()), ("noarch", "lab"));
@@ -79,7 +77,7 @@ async fn the_rules_are_dnfs_excludes_and_what_needs_an_excluded_one_stays() {
     let repository = Repository::with(&first());
     let system = system(&repository);
     repository.publish(&second());
-    let by = |change: fn(&mut lockkeeper::config::settings::Packages)| {
+    let by = |change: fn(&mut lockkeeper_config::settings::Packages)| {
         let layout = &system.layout;
         async move {
             let report = check_by(layout, change).await.unwrap();
@@ -114,7 +112,7 @@ async fn security_only_takes_what_an_advisory_names() {
     let repository = Repository::with(&first());
     let system = system(&repository);
     repository.publish(&second());
-    let security = |p: &mut lockkeeper::config::settings::Packages| p.origins = Origins::Security;
+    let security = |p: &mut lockkeeper_config::settings::Packages| p.origins = Origins::Security;
     let report = check_by(&system.layout, security).await.unwrap();
     assert_eq!(report.plan, None);
     assert!(kept(&report.kept_back).contains(&"lock 2-1: origin".to_owned()));
@@ -130,17 +128,17 @@ async fn a_follower_takes_only_what_its_canary_has_verified() {
     let repository = Repository::with(&first());
     let system = system(&repository);
     repository.publish(&second());
-    let packages = lockkeeper::config::settings::Packages {
+    let packages = lockkeeper_config::settings::Packages {
         origins: Origins::All,
-        ..lockkeeper::config::settings::Settings::default().packages
+        ..lockkeeper_config::settings::Settings::default().packages
     };
     let rules = Rules {
         packages,
         follow: Some("canary".to_owned()),
         choice: String::new(),
-        containers: lockkeeper::config::settings::Settings::default().containers,
+        containers: lockkeeper_config::settings::Settings::default().containers,
         channel: None,
-        download: lockkeeper::config::settings::Settings::default().download,
+        download: lockkeeper_config::settings::Settings::default().download,
     };
     let mut ripe = Ripe::default();
     ripe.allowed.insert("lock:noarch".to_owned(), ["2-1".to_owned()].into());

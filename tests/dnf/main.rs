@@ -17,15 +17,14 @@ use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, process::Command, time::Duration,
 };
 
-use crate::checking::{check, check_by};
-use lockkeeper::{
-    adapters::packages::plans::{self, Outcome, Way},
-    config::settings::WithoutWayBack,
-    core::packages::plan::{Plan, PlanId},
-    executor::packages::{run::transact, stage::stage},
-};
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::plan::{Plan, PlanId};
+use lockkeeper_executor::packages::{run::transact, stage::stage};
+use lockkeeper_packages::plans::{self, Outcome, Way};
 use system::System;
 use tempfile::TempDir;
+
+use crate::checking::{check, check_by};
 
 fn run(command: &mut Command) -> String {
     let out = command.output().unwrap();
@@ -69,7 +68,7 @@ fn names<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
 
 /// `alpha 1-1 > 2-1` of each package of a plan.
 fn changes(plan: &Plan) -> Vec<String> {
-    let change = |p: &lockkeeper::core::packages::plan::PackageChange| {
+    let change = |p: &lockkeeper_core::packages::plan::PackageChange| {
         format!("{} {} > {}", p.name, p.from.as_deref().unwrap_or("-"), p.to)
     };
     plan.packages.iter().map(change).collect()

@@ -2,24 +2,20 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper::{
-    adapters::{
-        clock,
-        packages::{
-            PackageError,
-            plans::{self, Outcome},
-        },
+use lockkeeper_api::executor::Back;
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_executor::{
+    cycle::confirm::confirm_and_keep,
+    packages::{
+        describe::{changelogs, describe},
+        rollback,
+        stage::stage,
     },
-    config::settings::WithoutWayBack,
-    dbus::executor::Back,
-    executor::{
-        cycle::confirm::confirm_and_keep,
-        packages::{
-            describe::{changelogs, describe},
-            rollback,
-            stage::stage,
-        },
-    },
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::{
+    PackageError,
+    plans::{self, Outcome},
 };
 
 use crate::{

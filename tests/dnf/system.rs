@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use lockkeeper::adapters::layout::Layout;
+use lockkeeper_host::layout::Layout;
 use tempfile::TempDir;
 
 use super::{open_dir, repository::Repository, run};

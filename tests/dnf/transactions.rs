@@ -7,16 +7,12 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper::{
-    adapters::{
-        clock,
-        packages::{
-            plans::{self, Outcome, Way},
-            progress,
-        },
-    },
-    core::packages::plan::Plan,
-    executor::packages::apply::verify_installed,
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::packages::apply::verify_installed;
+use lockkeeper_host::clock;
+use lockkeeper_packages::{
+    plans::{self, Outcome, Way},
+    progress,
 };
 
 use crate::{

@@ -1,7 +1,7 @@
 //! `halt`, `resume`, `lock` and `unlock` through a real agent, and how text from the store is printed.
 
 use jiff::Timestamp;
-use lockkeeper::core::{
+use lockkeeper_core::{
     fleet::record::Report,
     lock::{
         change::{AdminOp, Change},

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::{SlotStore, StoreError, local::LocalStore},
-    core::lock::semaphore::{Holder, Refusal},
-};
+use lockkeeper_core::lock::semaphore::{Holder, Refusal};
+use lockkeeper_lock::{SlotStore, StoreError, local::LocalStore};
 
 use crate::{
     claims,

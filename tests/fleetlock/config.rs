@@ -1,9 +1,8 @@
 //! The hub's configuration file.
 
-use std::path::Path;
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use lockkeeper::config::hub::{self, Hub, Store};
+use lockkeeper_config::hub::{self, Hub, Store};
 
 fn load(text: &str) -> Result<Hub, Vec<String>> {
     let dir = tempfile::tempdir().unwrap();

@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::{SlotStore, StoreError, fleetlock::FleetLockStore, local::LocalStore},
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::{Halt, SlotsView},
-    },
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::{Halt, SlotsView},
 };
+use lockkeeper_lock::{SlotStore, StoreError, fleetlock::FleetLockStore, local::LocalStore};
 use tempfile::TempDir;
 
 use crate::{

@@ -1,14 +1,18 @@
 //! The program itself.
 #![expect(clippy::disallowed_methods, reason = "runs the program")]
 
-use std::io::{BufRead as _, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::{
+    io::{BufRead as _, BufReader},
+    path::Path,
+    process::{Child, Command, Stdio},
+};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
-use crate::wait::eventually;
-use crate::wire::{HEADER, ask, body, connect, host, lock, once, request, unlock};
+use crate::{
+    wait::eventually,
+    wire::{HEADER, ask, body, connect, host, lock, once, request, unlock},
+};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
 

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::{SlotStore, local::LocalStore},
-    config::hub::Hub,
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::{Halt, Holder},
-    },
-    hub::{Limits, Rules},
+use lockkeeper_config::hub::Hub;
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::{Halt, Holder},
 };
+use lockkeeper_hub::{Limits, Rules};
+use lockkeeper_lock::{SlotStore, local::LocalStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -311,7 +309,7 @@ async fn health_is_that_of_the_store() {
 #[tokio::test]
 async fn a_waiting_client_is_told_when_to_ask_again() {
     let (_dir, store, _url) = hub().await;
-    let rules = lockkeeper::hub::Rules { ask_again: Duration::from_secs(7), ..RULES };
+    let rules = lockkeeper_hub::Rules { ask_again: Duration::from_secs(7), ..RULES };
     let url = serve(store, rules).await;
     lock(&url, "a", "g").await;
     assert_eq!(lock(&url, "b", "g").await.header("retry-after"), Some("7"));

@@ -1,16 +1,16 @@
 //! Tokens and certificates, from both sides.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore, StoreError,
-        fleetlock::{FleetLockStore, Server},
-        local::LocalStore,
-    },
-    config::hub::{Hub, Tls},
-    hub::{Limits, Secrets},
+use lockkeeper_config::hub::{Hub, Tls};
+use lockkeeper_hub::{Limits, Secrets};
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    fleetlock::{FleetLockStore, Server},
+    local::LocalStore,
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;

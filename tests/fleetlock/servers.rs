@@ -1,20 +1,22 @@
 //! The habits of other servers, as our client meets them: answers as they were seen from airlock and
 //! as poseidon's are written.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore, StoreError,
-        fleetlock::{FleetLockStore, Server},
-        local::LocalStore,
-    },
-    core::lock::semaphore::{Holder, SlotsView},
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+
+use lockkeeper_core::lock::semaphore::{Holder, SlotsView};
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    fleetlock::{FleetLockStore, Server},
+    local::LocalStore,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+};
 
 use crate::{
     claims,
@@ -105,7 +107,7 @@ fn claim() -> Holder {
 /// An acquire; what it told meanwhile: a holder's name, or the text of an error.
 async fn acquire(store: &SlotStore) -> (Result<i64, StoreError>, Vec<String>) {
     let told = Mutex::new(Vec::new());
-    let seen = |news: Result<lockkeeper::core::lock::semaphore::Views, StoreError>| {
+    let seen = |news: Result<lockkeeper_core::lock::semaphore::Views, StoreError>| {
         let name = |view: SlotsView| view.slots.holders.first().map(|h| h.name.clone());
         let text = match news {
             Ok(mut views) => name(views.remove("web").unwrap()).unwrap_or_default(),

@@ -1,16 +1,18 @@
 //! Everybody at once, over real etcd and over a database.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore,
-        etcd::{Access, EtcdStore},
-        local::LocalStore,
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
     },
-    core::lock::change::{AdminOp, Change},
+    time::Duration,
+};
+
+use lockkeeper_core::lock::change::{AdminOp, Change};
+use lockkeeper_lock::{
+    SlotStore,
+    etcd::{Access, EtcdStore},
+    local::LocalStore,
 };
 use tokio::task::JoinSet;
 
@@ -155,7 +157,8 @@ async fn a_restarted_hub_knows_slots_and_queue_again() {
 
 /// One poll without a server, whose connections would keep the database open.
 async fn poll(store: &SlotStore, id: &str) -> u16 {
-    use lockkeeper::{adapters::lock::poll::Polled, core::lock::semaphore::Holder};
+    use lockkeeper_core::lock::semaphore::Holder;
+    use lockkeeper_lock::poll::Polled;
     let claim = Holder {
         name: id.to_owned(),
         nonce: "fleet-lock".to_owned(),

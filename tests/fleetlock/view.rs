@@ -7,12 +7,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lockkeeper::{
-    adapters::lock::{
-        NodeRecord, SlotStore,
-        fleetlock::{FleetLockStore, Server},
-    },
-    core::fleet::{metrics, record::Report},
+use lockkeeper_core::fleet::{metrics, record::Report};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    fleetlock::{FleetLockStore, Server},
 };
 use serde_json::Value;
 use tokio::{

@@ -7,43 +7,33 @@
 use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::fleetlock::wire::NodeRequest,
-    core::fleet::{
+use lockkeeper_agent::alerts;
+use lockkeeper_channel::{client::Client, folder::Folder};
+use lockkeeper_core::{
+    channel::{
+        allowed::Allowed,
+        choose::{Node, choose},
+        graph::Graph,
+        index::Index,
+        listing::Listing,
+        omaha::response::{Offer, Response},
+        release::Release,
+    },
+    fleet::{
         messages::{digest::digest, message::Message, webhook},
         overview::{Fleet, Machine},
     },
+    lock::semaphore::is_group_name,
+    packages::choice::Distribution,
+    template::{Keys, Template, Value},
+    workloads::health::Evidence,
 };
-use lockkeeper::{
-    adapters::{
-        alerts,
-        channel::{
-            client::Client,
-            folder::Folder,
-            publisher::{Lifetimes, Publisher},
-        },
-        clock,
-        lock::{
-            fleetlock::wire::{LONGEST_GROUP, LONGEST_ID, Problem, Request},
-            parse_slots,
-        },
-    },
-    core::{
-        channel::{
-            allowed::Allowed,
-            choose::{Node, choose},
-            graph::Graph,
-            index::Index,
-            listing::Listing,
-            omaha::response::{Offer, Response},
-            release::Release,
-        },
-        lock::semaphore::is_group_name,
-        packages::choice::Distribution,
-        template::{Keys, Template, Value},
-        workloads::health::Evidence,
-    },
+use lockkeeper_host::clock;
+use lockkeeper_lock::{
+    fleetlock::wire::{LONGEST_GROUP, LONGEST_ID, NodeRequest, Problem, Request},
+    parse_slots,
 };
+use lockkeeper_publish::{Lifetimes, Publisher};
 use semver::Version;
 
 /// A channel's listing: what is taken can be written and read again, and no decision by it leads past a

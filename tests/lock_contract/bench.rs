@@ -1,26 +1,21 @@
 //! A place to try a store in: fresh, with as many clients as a test wants.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
-use std::time::Duration;
+use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::{
-        NodeRecord, SlotStore, StoreError, Token,
-        etcd::{Access, EtcdStore},
-        fleetlock::wire::NONCE,
-        local::LocalStore,
-    },
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::{Halt, Holder, SlotsView, Views},
-    },
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::{Halt, Holder, SlotsView, Views},
+};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore, StoreError, Token,
+    etcd::{Access, EtcdStore},
+    fleetlock::wire::NONCE,
+    local::LocalStore,
 };
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::{sync::mpsc, task::JoinHandle};
 
 use crate::{
     claims,

@@ -1,15 +1,12 @@
 //! What the nodes of a canary group tell their followers.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore, StoreError,
-        etcd::{Access, EtcdStore},
-        local::LocalStore,
-    },
-    core::packages::canary::Verified,
+use lockkeeper_core::packages::canary::Verified;
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    etcd::{Access, EtcdStore},
+    local::LocalStore,
 };
 
 use crate::{bench::PREFIX, etcd::Cluster};

@@ -1,19 +1,13 @@
 //! Getting in to etcd with the right certificates, and what is said with the wrong ones.
 
-use std::fs;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore, StoreError,
-        etcd::{Access, EtcdStore},
-    },
-    core::{lock::change::AdminOp, workloads::health::Evidence},
+use lockkeeper_core::{lock::change::AdminOp, workloads::health::Evidence};
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    etcd::{Access, EtcdStore},
 };
-
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpListener;
+use tokio::{io::AsyncReadExt as _, net::TcpListener};
 
 use crate::{
     bench::{Lock, claim, start, store_by},

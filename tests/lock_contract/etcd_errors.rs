@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::{NodeRecord, StoreError},
-    core::lock::change::AdminOp,
+use lockkeeper_core::lock::change::AdminOp;
+use lockkeeper_lock::{NodeRecord, StoreError};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 
 use crate::{
     bench::{Bench, Lock, PREFIX, claim, etcd_store, halt, start},

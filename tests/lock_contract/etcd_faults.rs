@@ -1,19 +1,21 @@
 //! etcd members that die, freeze, forget and lose their quorum; waiters that die; replies that are lost.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use etcd_client::CompactionOptions;
-use lockkeeper::{
-    adapters::lock::{
-        NodeRecord, SlotStore, StoreError,
-        etcd::{Access, EtcdStore},
-    },
-    core::lock::{
-        change::AdminOp,
-        semaphore::{Slots, SlotsView},
-    },
+use lockkeeper_core::lock::{
+    change::AdminOp,
+    semaphore::{Slots, SlotsView},
+};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore, StoreError,
+    etcd::{Access, EtcdStore},
 };
 use tokio::task::JoinSet;
 

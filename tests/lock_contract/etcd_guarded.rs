@@ -1,12 +1,10 @@
 //! Releases of etcd that tell an ordinary user less than others do: a refusal is no illness.
 
-use lockkeeper::{
-    adapters::lock::SlotStore,
-    core::{
-        lock::quorum::{Aside, Cluster, Leader},
-        workloads::health::Evidence,
-    },
+use lockkeeper_core::{
+    lock::quorum::{Aside, Cluster, Leader},
+    workloads::health::Evidence,
 };
+use lockkeeper_lock::SlotStore;
 
 use crate::{
     bench::store_by,

@@ -2,7 +2,7 @@
 
 use etcd_client::{Txn, TxnOp};
 use jiff::Timestamp;
-use lockkeeper::adapters::clock;
+use lockkeeper_host::clock;
 
 use crate::bench::{Bench, PREFIX, halt};
 

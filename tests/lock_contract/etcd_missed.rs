@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::{
-        NodeRecord, SlotStore,
-        etcd::{Access, EtcdStore},
-    },
-    core::{fleet::missed::Silence, lock::history::What},
+use lockkeeper_core::{fleet::missed::Silence, lock::history::What};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{Access, EtcdStore},
 };
 
 use crate::{

@@ -2,13 +2,11 @@
 
 use std::net::IpAddr;
 
-use lockkeeper::{
-    adapters::lock::SlotStore,
-    core::{
-        lock::quorum::{Aside, Cluster as Seen},
-        workloads::health::Evidence,
-    },
+use lockkeeper_core::{
+    lock::quorum::{Aside, Cluster as Seen},
+    workloads::health::Evidence,
 };
+use lockkeeper_lock::SlotStore;
 
 use crate::{bench::etcd_store, etcd::Cluster, wait::eventually};
 

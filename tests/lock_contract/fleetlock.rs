@@ -1,17 +1,12 @@
 //! What a hub promises to its clients beyond, or in other words than, what every store promises.
 
-use std::future::Future as _;
-use std::pin::pin;
-use std::task::Poll;
-use std::time::Duration;
+use std::{future::Future as _, pin::pin, task::Poll, time::Duration};
 
-use lockkeeper::{
-    adapters::lock::{NodeRecord, SlotStore, StoreError, fleetlock::wire::NONCE},
-    core::lock::{
-        change::AdminOp,
-        semaphore::{Holder, Refusal, SlotsView},
-    },
+use lockkeeper_core::lock::{
+    change::AdminOp,
+    semaphore::{Holder, Refusal, SlotsView},
 };
+use lockkeeper_lock::{NodeRecord, SlotStore, StoreError, fleetlock::wire::NONCE};
 
 use crate::{
     bench::{Bench, Lock, claim, queue},

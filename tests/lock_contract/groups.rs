@@ -3,14 +3,12 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::StoreError,
-    core::lock::{
-        change::AdminOp,
-        history::What,
-        semaphore::{Halt, Holder, SlotsView},
-    },
+use lockkeeper_core::lock::{
+    change::AdminOp,
+    history::What,
+    semaphore::{Halt, Holder, SlotsView},
 };
+use lockkeeper_lock::StoreError;
 
 use crate::{
     bench::{Bench, Lock, claim, halt, start},
@@ -44,7 +42,7 @@ async fn release(lock: &Lock, node: &str) {
 fn halt_for(secs: u64) -> AdminOp {
     let AdminOp::Halt { halt, .. } = halt() else { panic!("not a halt") };
     let lasts = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap());
-    let expires = Some(lockkeeper::adapters::clock::wall().checked_add(lasts).unwrap());
+    let expires = Some(lockkeeper_host::clock::wall().checked_add(lasts).unwrap());
     AdminOp::Halt { halt: Halt { expires, ..halt }, for_secs: Some(secs) }
 }
 

@@ -1,13 +1,11 @@
 //! Several halts of one group: each ends separately.
 
 use jiff::SignedDuration;
-use lockkeeper::{
-    adapters::clock,
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::Halt,
-    },
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::Halt,
 };
+use lockkeeper_host::clock;
 use serde_json::Value;
 
 use crate::{

@@ -2,9 +2,11 @@
 
 use etcd_client::{Client, WatchOptions};
 
-use crate::bench::PREFIX;
-use crate::trace::{Admission, Rules, Trace, check, take, told};
-use crate::wait::within;
+use crate::{
+    bench::PREFIX,
+    trace::{Admission, Rules, Trace, check, take, told},
+    wait::within,
+};
 
 /// Replays the group's history and answers who was admitted, in order.
 ///

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{
-    adapters::lock::{StoreError, poll::Polled},
-    core::lock::semaphore::{Holder, Refusal, SlotsView},
-};
+use lockkeeper_core::lock::semaphore::{Holder, Refusal, SlotsView};
+use lockkeeper_lock::{StoreError, poll::Polled};
 
 use crate::{
     bench::{Bench, Lock, claim, etcd_store, queue, start},

@@ -1,19 +1,21 @@
 //! The promises. Each runs on a fresh store of each kind.
 
-use std::future::Future as _;
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
-use std::time::Duration;
-
-use lockkeeper::{
-    adapters::lock::{NodeRecord, StoreError},
-    core::lock::{
-        change::AdminOp,
-        semaphore::{Holder, Refusal, SlotsView},
+use std::{
+    future::Future as _,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
     },
+    task::Poll,
+    time::Duration,
 };
+
+use lockkeeper_core::lock::{
+    change::AdminOp,
+    semaphore::{Holder, Refusal, SlotsView},
+};
+use lockkeeper_lock::{NodeRecord, StoreError};
 use tokio::sync::Barrier;
 
 use crate::{

@@ -1,14 +1,18 @@
 //! What happens to the members, and its end.
 
-use std::collections::BTreeSet;
-use std::process::{Child, Command, Stdio};
+use std::{
+    collections::BTreeSet,
+    process::{Child, Command, Stdio},
+};
 
 use etcd_client::{CompactionOptions, GetOptions, KeyValue};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use crate::lane::Lane;
-use crate::plan::{Accident, How, What, Who};
+use crate::{
+    lane::Lane,
+    plan::{Accident, How, What, Who},
+};
 
 impl Lane {
     /// Lets the accidents happen one after the other, and ends each.

@@ -1,13 +1,10 @@
 //! People who set, halt, lock and unlock while agents wait.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper::{
-    adapters::lock::{SlotStore, StoreError},
-    core::lock::{change::AdminOp, semaphore::Halt},
-};
+use lockkeeper_core::lock::{change::AdminOp, semaphore::Halt};
+use lockkeeper_lock::{SlotStore, StoreError};
 use tokio::time::sleep;
 
 use crate::{

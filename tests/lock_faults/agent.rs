@@ -1,20 +1,14 @@
 //! A node that wants its turns, and meets with what its life has in store.
 
-use std::future::Future;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
+use std::{future::Future, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore, StoreError, Token,
-        etcd::{Access, EtcdStore},
-    },
-    core::lock::{
-        change::{AdminOp, Change},
-        semaphore::Holder,
-    },
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::Holder,
+};
+use lockkeeper_lock::{
+    SlotStore, StoreError, Token,
+    etcd::{Access, EtcdStore},
 };
 use tokio::time::sleep;
 

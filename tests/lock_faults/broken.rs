@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use lockkeeper::core::lock::semaphore::{Halt, Slots, Ticket};
+use lockkeeper_core::lock::semaphore::{Halt, Slots, Ticket};
 
 use crate::{
     agent::claim,

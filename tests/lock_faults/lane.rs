@@ -1,15 +1,15 @@
 //! A cluster of its own that takes one round after the other.
 
-use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
-use crate::etcd::{Cluster, Place};
-use crate::netns::{self, Net};
-use crate::observer::Observer;
-use crate::round;
-use crate::scribe::Raw;
-use crate::tally::Tally;
+use crate::{
+    etcd::{Cluster, Place},
+    netns::{self, Net},
+    observer::Observer,
+    round,
+    scribe::Raw,
+    tally::Tally,
+};
 
 /// Members of a cluster.
 const MEMBERS: usize = 3;

@@ -1,21 +1,23 @@
 //! One round: everybody and everything at once, then the judgement.
 
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use etcd_client::{DeleteOptions, Txn, TxnOp};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 
-use crate::admin::Admin;
-use crate::agent::{Agent, name};
-use crate::lane::Lane;
-use crate::plan::{Fate, Plan};
-use crate::proxy::Proxy;
-use crate::scribe::Raw;
-use crate::tally::{Sound, Tally};
-use crate::trace::{Checked, Rules, Trace, check, told};
+use crate::{
+    admin::Admin,
+    agent::{Agent, name},
+    lane::Lane,
+    plan::{Fate, Plan},
+    proxy::Proxy,
+    scribe::Raw,
+    tally::{Sound, Tally},
+    trace::{Checked, Rules, Trace, check, told},
+};
 
 /// Everybody must have had its turns this long after the last accident has ended: far more than any
 /// pause between two attempts, and less than the time after which a waiter looks again unasked.

@@ -1,7 +1,7 @@
 //! The model's values as the program's own: what the real decisions and the real promises work on.
 
 use jiff::Timestamp;
-use lockkeeper::core::lock::{
+use lockkeeper_core::lock::{
     semaphore::{Halt, Holder, Slots, Ticket as RealTicket},
     turn::{GroupLook, Place},
 };

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::store::{Group, Write};
-use crate::world::{At, World};
+use crate::{
+    store::{Group, Write},
+    world::{At, World},
+};
 
 impl World {
     /// The same world with revisions and leases renumbered, in order.

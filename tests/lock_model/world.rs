@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper::core::lock::{
+use lockkeeper_core::lock::{
     semaphore::Holder,
     turn::{Awaited, GroupLook, Look, Step, Waiting},
 };

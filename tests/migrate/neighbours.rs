@@ -2,10 +2,8 @@
 
 use std::{fs, os::unix::fs::symlink};
 
-use lockkeeper::{
-    adapters::neighbours,
-    core::doctor::{CronApt, Neighbours, PackageKit, Unattended},
-};
+use lockkeeper_core::doctor::{CronApt, Neighbours, PackageKit, Unattended};
+use lockkeeper_rebootctl::neighbours;
 
 use super::unattended::Machine;
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::claims;
 use jiff::Timestamp;
-use lockkeeper::core::{
+use lockkeeper_core::{
     lock::semaphore::{Halt, Holder, Slots, SlotsView},
     migrate::{Here, Move, Source, plan},
 };
+
+use crate::claims;
 
 const ROOT: &str = "/coreos.com/updateengine/rebootlock/semaphore";
 

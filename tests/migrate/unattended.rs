@@ -2,10 +2,8 @@
 
 use std::{fs, path::PathBuf, process::Output};
 
-use lockkeeper::{
-    config::settings::{Battery, Metered, OldKernels, Settings, Strategy, Users},
-    core::packages::choice::{Candidate, Distribution, Release, Rules},
-};
+use lockkeeper_config::settings::{Battery, Metered, OldKernels, Settings, Strategy, Users};
+use lockkeeper_core::packages::choice::{Candidate, Distribution, Release, Rules};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -106,7 +104,7 @@ impl Machine {
     }
 
     fn settings(&self) -> Settings {
-        lockkeeper::config::load(self.0.path()).unwrap().settings
+        lockkeeper_config::load(self.0.path()).unwrap().settings
     }
 
     /// What apt itself says of an option.

@@ -1,7 +1,7 @@
 //! Everything that can happen next in a world.
 #![allow(dead_code)] // each test program uses a part of it
 
-use lockkeeper::core::cycle::{
+use lockkeeper_core::cycle::{
     effect::Effect,
     event::{Ask, Outcome},
     state::Phase,

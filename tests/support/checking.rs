@@ -1,12 +1,11 @@
 //! A check for updates, as the executor makes it.
 
-use lockkeeper::{
-    adapters::{layout::Layout, packages::PackageError},
-    config::settings::{Packages, Settings},
-    core::packages::choice::Origins,
-    dbus::executor::CheckReport,
-    executor::{Rules, packages},
-};
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_config::settings::{Packages, Settings};
+use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_executor::{Rules, packages};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::PackageError;
 
 /// By rules that leave nothing out.
 pub async fn check(layout: &Layout) -> Result<CheckReport, PackageError> {

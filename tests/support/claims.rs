@@ -1,7 +1,7 @@
 //! A claim to a slot.
 
 use jiff::Timestamp;
-use lockkeeper::core::lock::semaphore::Holder;
+use lockkeeper_core::lock::semaphore::Holder;
 
 pub fn holder(node: &str) -> Holder {
     Holder {

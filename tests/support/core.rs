@@ -8,7 +8,7 @@ use jiff::{
     civil::{Time, Weekday},
     tz::TimeZone,
 };
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         event::{Event, Outcome},

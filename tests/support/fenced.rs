@@ -1,10 +1,12 @@
 //! Real etcd that asks for certificates and users, and the certificates to get in with.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Output},
+    time::Duration,
+};
 
-use lockkeeper::adapters::lock::etcd::Access;
+use lockkeeper_lock::etcd::Access;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,

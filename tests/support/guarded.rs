@@ -4,22 +4,23 @@
 //! The answers are those of etcd 3.5.30. Its root goes in beside the door.
 #![allow(dead_code)] // each test program uses a part of it
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use etcd_client::{Permission, PermissionType};
 use http_body_util::{BodyExt as _, Either, Empty};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http2::SendRequest;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{
+    Request, Response,
+    body::{Bytes, Incoming},
+    client::conn::http2::SendRequest,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use lockkeeper::adapters::lock::etcd::Access;
+use lockkeeper_lock::etcd::Access;
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
 
 use crate::etcd::{CLIENT_PORT, Cluster, Fence};
 

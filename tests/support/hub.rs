@@ -1,15 +1,12 @@
 //! A hub on a loopback port, and clients of it.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use lockkeeper::{
-    adapters::lock::{
-        SlotStore,
-        fleetlock::{FleetLockStore, Server as Reach},
-    },
-    config::hub::Hub,
-    hub::{Handler, Limits, Rules, Secrets, Server},
+use lockkeeper_config::hub::Hub;
+use lockkeeper_hub::{Handler, Limits, Rules, Secrets, Server};
+use lockkeeper_lock::{
+    SlotStore,
+    fleetlock::{FleetLockStore, Server as Reach},
 };
 use tokio::sync::watch;
 

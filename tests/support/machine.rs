@@ -1,7 +1,7 @@
 //! One machine as the world has it, whatever its agent believes.
 #![allow(dead_code)] // each test program uses a part of it
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{effect::Effect, event::Outcome},
     packages::plan::{Plan, PlanId},
     reboot::reboot_kind,

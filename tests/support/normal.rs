@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         state::{Job, Phase, State, SupplyTask, Task},

@@ -20,7 +20,8 @@ mod promises;
 
 use std::{cell::Cell, rc::Rc};
 
-use lockkeeper::core::{
+use fingerprint::hash;
+use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         event::{Ask, Event, Outcome},
@@ -38,8 +39,6 @@ use crate::{
     support::{NIGHT, now},
 };
 
-use fingerprint::hash;
-
 /// The functions under test; a mutant replaces some of them.
 #[derive(Clone, Copy)]
 pub struct Rules {
@@ -56,8 +55,8 @@ impl Rules {
     /// Those of the program.
     pub fn real() -> Self {
         Self {
-            step: lockkeeper::core::cycle::step::step,
-            resume: lockkeeper::core::cycle::resume::resume,
+            step: lockkeeper_core::cycle::step::step,
+            resume: lockkeeper_core::cycle::resume::resume,
             admit: |slots, claim| slots.admit(claim, 0),
             held: |held| held,
             preempts: true,

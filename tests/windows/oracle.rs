@@ -1,7 +1,7 @@
 //! Slow and obviously right: every minute of some weeks is looked at on its own.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use lockkeeper::core::window::{Freeze, NotYet, Opening, Schedule, Window};
+use lockkeeper_core::window::{Freeze, NotYet, Opening, Schedule, Window};
 
 /// Each minute from `first` on, and what the schedule says of it.
 pub struct Minutes {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{Timestamp, civil::Time};
-use lockkeeper::core::window::{Freeze, Opening, Schedule, Window};
+use lockkeeper_core::window::{Freeze, Opening, Schedule, Window};
 use proptest::{collection::vec, prelude::*};
 
 use super::{

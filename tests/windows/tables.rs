@@ -1,7 +1,7 @@
 //! Tables: what the manual promises, one line a promise.
 
 use jiff::{Timestamp, civil::Weekday};
-use lockkeeper::core::window::{Monthly, NotYet, Opening, Schedule, Span, Window};
+use lockkeeper_core::window::{Monthly, NotYet, Opening, Schedule, Span, Window};
 
 use super::{DAILY, clock, freeze, hours, minutes, schedule, utc, window, zone};
 

@@ -6,7 +6,7 @@ use super::{
     archive::Archive,
     release::{Package, Release},
 };
-use crate::core::packages::choice::Distribution;
+use crate::packages::choice::Distribution;
 
 /// Architectures of what runs on each: as installed, that is as good as the machine's own.
 const ON_EACH: [&str; 2] = ["all", "noarch"];
@@ -171,7 +171,7 @@ mod tests {
     use semver::Version;
 
     use super::*;
-    use crate::core::channel::release::Set;
+    use crate::channel::release::Set;
 
     fn system(codename: &str) -> (Distribution, String) {
         let (id, codename) = ("debian".to_owned(), codename.to_owned());

@@ -77,9 +77,10 @@ impl Listing {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::core::channel::rollout::Rollout;
     use semver::Version;
+
+    use super::*;
+    use crate::channel::rollout::Rollout;
 
     fn now() -> Timestamp {
         Timestamp::from_second(1_800_000_000).unwrap()

@@ -272,7 +272,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::core::channel::{listing::Back, rollout::Rollout};
+    use crate::channel::{listing::Back, rollout::Rollout};
 
     fn version(text: &str) -> Version {
         Version::parse(text).unwrap()

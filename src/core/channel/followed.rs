@@ -13,7 +13,7 @@ use super::{
     pins::{Images, Pin},
     release::Urgency,
 };
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     packages::plan::PlanId,
 };

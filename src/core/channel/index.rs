@@ -23,7 +23,7 @@ pub const AVERAGE: usize = 16 * 1024;
 /// No piece is longer.
 pub const LONGEST: usize = 64 * 1024;
 /// The most that a piece may have in the data file: what cannot be compressed grows a little.
-pub const LONGEST_PACKED: usize = LONGEST + 1024;
+pub(crate) const LONGEST_PACKED: usize = LONGEST + 1024;
 /// The most places of one image: with pieces of the usual length it has 16 GiB then.
 pub const MOST: usize = 1 << 20;
 

@@ -142,7 +142,7 @@ impl Listing {
     }
 
     /// The same, to change it.
-    pub fn offer_mut(&mut self, version: &Version) -> Option<&mut Offer> {
+    pub(crate) fn offer_mut(&mut self, version: &Version) -> Option<&mut Offer> {
         self.releases.iter_mut().find(|offer| offer.version == *version)
     }
 }

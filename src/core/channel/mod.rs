@@ -11,7 +11,7 @@
 
 pub mod allowed;
 pub mod archive;
-pub mod back;
+pub(crate) mod back;
 pub mod choose;
 mod document;
 pub mod edit;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{container_images::name::Tag, digest::is_sha256};
+use crate::{container_images::name::Tag, digest::is_sha256};
 
 /// The most that one release may name.
 pub const MOST: usize = 10_000;

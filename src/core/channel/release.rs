@@ -11,7 +11,7 @@ use super::{
     document::{self, DocumentError, Others},
     pins::{self, Pin},
 };
-use crate::core::{
+use crate::{
     digest::is_sha256,
     packages::{choice::Distribution, plan::SystemImage},
 };
@@ -245,7 +245,7 @@ impl Package {
 }
 
 /// The largest image: more than an index can have is refused there.
-pub const LARGEST_IMAGE: u64 = 16 << 30;
+pub(crate) const LARGEST_IMAGE: u64 = 16 << 30;
 
 fn check_image(image: &SystemImage) -> Result<(), String> {
     let SystemImage { version, sha256, size } = image;

@@ -55,7 +55,7 @@ impl Rollout {
 
     /// When it reaches this position; `None` when it will not.
     #[must_use]
-    pub fn reaches(&self, position: Position) -> Option<Timestamp> {
+    pub(crate) fn reaches(&self, position: Position) -> Option<Timestamp> {
         let Self::Ramp { start, seconds, from } = self else { return None };
         let ahead = position.0 - from;
         let wait = if ahead < 0.0 { 0.0 } else { ahead / (1.0 - from) * seconds_f64(*seconds) };
@@ -79,7 +79,7 @@ fn seconds_f64(seconds: u64) -> f64 {
 /// Where a node stands in the order of one release: at least 0, less than 1. Another release has
 /// another order, so that it is not always the same nodes that go first.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
-pub struct Position(f64);
+pub(crate) struct Position(f64);
 
 impl Position {
     /// Of this node, with this release.
@@ -103,7 +103,7 @@ impl Position {
 
     /// As a number, at least 0 and less than 1.
     #[must_use]
-    pub fn fraction(self) -> f64 {
+    pub(crate) fn fraction(self) -> f64 {
         self.0
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::recreate::Service;
-use crate::core::workloads::{
+use crate::workloads::{
     record::{Unit, Units},
     wrapped,
 };
@@ -42,7 +42,7 @@ pub fn holder<'a>(services: &'a Units, of: &Service) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::unit::testing::service;
+    use crate::workloads::unit::testing::service;
 
     #[test]
     fn services_that_would_follow_and_those_that_hold_a_project_are_found() {

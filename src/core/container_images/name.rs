@@ -1,6 +1,6 @@
 //! Names of container images.
 
-use crate::core::digest::hex;
+use crate::digest::hex;
 
 /// Least digits of an image id, as people write it.
 pub(super) const SHORT_ID: usize = 12;

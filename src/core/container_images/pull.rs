@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::name::{SHORT_ID, is_same};
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     workloads::{container::Engine, record::RecordedContainer},
 };
@@ -190,7 +190,7 @@ pub fn short(id: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::container_images::name::Tag;
+    use crate::container_images::name::Tag;
 
     #[test]
     fn only_a_name_that_a_registry_can_move_is_a_tag() {

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{name::is_same, pull::short};
-use crate::core::{
+use crate::{
     glob::any_matches,
     workloads::{
         container::Engine,
@@ -358,13 +358,13 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Compose, testing::running},
         record::Units,
         unit::testing::{service, words},
     };
 
-    fn record(containers: &[crate::core::workloads::record::Container]) -> Record {
+    fn record(containers: &[crate::workloads::record::Container]) -> Record {
         Record::of("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), containers)
     }
 
@@ -378,14 +378,14 @@ mod tests {
         let record = web(|web| web.unit = Some("web.service".to_owned()));
         let starts = vec![command.split(' ').map(str::to_owned).collect()];
         let ends = ends.iter().map(|end| end.split(' ').map(str::to_owned).collect()).collect();
-        let unit = crate::core::workloads::record::Unit { starts, ends, ..service("web.service") };
+        let unit = crate::workloads::record::Unit { starts, ends, ..service("web.service") };
         obstacle(&record.containers[0], &record, Some(&unit), &words(never))
     }
 
     #[test]
     fn a_unit_that_has_its_image_pulled_before_each_start_leaves_no_way_back() {
         let record = web(|web| web.unit = Some("web.service".to_owned()));
-        let unit = |before: &[&str]| crate::core::workloads::record::Unit {
+        let unit = |before: &[&str]| crate::workloads::record::Unit {
             starts: vec![words(&["docker", "run", "--rm", "--name", "web", "x"])],
             before: vec![words(before)],
             ..service("web.service")
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn what_others_need_is_made_anew_first() {
-        let needs = |service: &str, on: Option<&str>| crate::core::workloads::record::Container {
+        let needs = |service: &str, on: Option<&str>| crate::workloads::record::Container {
             compose: Some(Compose::new("shop", service, on)),
             ..running(service)
         };

@@ -2,7 +2,7 @@
 //! into their own hands, and not for ever. Each try would undo what an admin has fixed.
 
 use super::recreate::{Change, Maker, Step};
-use crate::core::workloads::record::Record;
+use crate::workloads::record::Record;
 
 /// So often it is tried to go back.
 pub const TRIES: u32 = 5;
@@ -79,7 +79,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::{
+    use crate::{
         container_images::recreate::Remade,
         workloads::{
             container::{Engine, testing::running},

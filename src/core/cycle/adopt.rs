@@ -4,7 +4,7 @@ use super::{
     identity::{Fingerprint, Identity, Origin, abandoned_cycle},
     state::{Phase, State},
 };
-use crate::core::time::{BootId, Now};
+use crate::time::{BootId, Now};
 
 /// The facts that the agent observes when it starts.
 #[derive(Clone, Debug)]

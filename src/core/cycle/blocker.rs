@@ -8,7 +8,7 @@ use super::{
     state::Job,
     verdict::{Verdict, Word},
 };
-use crate::core::workloads::health::Evidence;
+use crate::workloads::health::Evidence;
 
 /// How long after a boot the clock is given to synchronise.
 pub const CLOCK_WAIT: Duration = Duration::from_secs(600);
@@ -121,7 +121,7 @@ impl Blocker {
 
     /// Why what is staged would be refused, for certain.
     #[must_use]
-    pub fn refuses_plan(&self) -> Option<String> {
+    pub(crate) fn refuses_plan(&self) -> Option<String> {
         match (&self.evidence, self.kind) {
             (Evidence::Yes { reasons }, Kind::Plan) => Some(reasons.join("; ")),
             _ => None,
@@ -131,7 +131,7 @@ impl Blocker {
 
 /// Why the requested rollback is impossible. While a package manager is running, a refusal proves nothing.
 #[must_use]
-pub fn rollback_refusal(blockers: &[Blocker]) -> Option<String> {
+pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<String> {
     let of = |kind| blockers.iter().filter(move |blocker| blocker.kind == kind);
     if of(Kind::PackagesAtWork).any(|blocker| blocker.evidence != Evidence::No) {
         return None;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{lock::semaphore::Halt, packages::plan::PlanId, time::BootId};
+use crate::{lock::semaphore::Halt, packages::plan::PlanId, time::BootId};
 
 /// Number of one order; its completion carries the same number.
 #[derive(

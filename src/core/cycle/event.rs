@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     blocker::Blocker, command::News, effect::EffectId, rollback::RollbackRequest, state::Accepted,
 };
-use crate::core::{
+use crate::{
     lock::semaphore::Views,
     packages::{
         choice::KeptBack,

@@ -13,7 +13,7 @@ use super::{
     state::{HoldOff, Job, Phase, State, SupplyTask, Task},
     verdict::{Concern, Verdict, Word},
 };
-use crate::core::{
+use crate::{
     fleet::outage,
     lock::semaphore::{Holder, SlotsView, Views},
     packages::{choice::Code, plan::PlanId},

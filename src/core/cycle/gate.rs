@@ -6,7 +6,7 @@ use super::{
     state::{Job, State},
     verdict::{Verdict, Word},
 };
-use crate::core::{
+use crate::{
     reboot::reboots::answered,
     time::Now,
     window::{NotYet, Opening},
@@ -93,7 +93,7 @@ pub fn is_resumed(state: &State) -> bool {
 
 /// The reasons of a pending reboot, unless a reboot for all of them was made and did not help.
 #[must_use]
-pub fn pending_reboot(state: &State) -> Option<&Vec<String>> {
+pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
     match &state.reboot_needed {
         Evidence::Yes { reasons } if !answered(reasons, &state.rebooted_for) => Some(reasons),
         Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
@@ -119,7 +119,7 @@ pub fn may_begin(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<
 ///
 /// # Errors
 /// The verdict that forbids it.
-pub fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     if !policy.act {
         return Err(Verdict::new(
             Word::StrategyOff,
@@ -163,7 +163,7 @@ pub fn repairs(state: &State, job: &Job) -> bool {
 ///
 /// # Errors
 /// The verdict that forbids it.
-pub fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
+pub(crate) fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let again = job.at_boot && state.in_vain > 0;
     if job.always_reboot || job.command.is_some() || (job.plan.is_some() && !again) {
         return Ok(());
@@ -175,7 +175,7 @@ pub fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> 
 ///
 /// # Errors
 /// The verdict that forbids it.
-pub fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+pub(crate) fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     if job.now || policy.schedule.contains(now.wall) {
         return Ok(());
     }

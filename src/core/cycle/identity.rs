@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::verdict::{Verdict, Word};
-use crate::core::lock::semaphore::Holder;
+use crate::lock::semaphore::Holder;
 
 /// A machine that is back within this time of its first start was rebooted by its provisioning.
 const PROVISIONING: SignedDuration = SignedDuration::from_hours(1);
@@ -85,7 +85,7 @@ pub struct Identity {
 
 impl Identity {
     /// Notes a request for a slot under `nonce`.
-    pub fn note_request(&mut self, nonce: String, fingerprint: Fingerprint) {
+    pub(crate) fn note_request(&mut self, nonce: String, fingerprint: Fingerprint) {
         self.nonces.push(nonce);
         self.nonces.drain(..self.nonces.len().saturating_sub(NONCES));
         self.fingerprint = fingerprint;
@@ -102,14 +102,14 @@ impl Identity {
 
     /// Whether a boot at `now` is the reboot that ends this machine's provisioning.
     #[must_use]
-    pub fn is_provisioning(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_provisioning(&self, now: Timestamp) -> bool {
         self.provisioned.is_some_and(|since| now.duration_since(since) < PROVISIONING)
     }
 }
 
 /// Reports that the cycle of the machine `template`, copied in `phase`, is not continued here.
 #[must_use]
-pub fn abandoned_cycle(template: &Fingerprint, phase: &str) -> Verdict {
+pub(crate) fn abandoned_cycle(template: &Fingerprint, phase: &str) -> Verdict {
     let Fingerprint { name, node, .. } = template;
     let text = format!(
         "this disk was copied from {name} during a cycle ({phase}); this machine neither continues that cycle nor \

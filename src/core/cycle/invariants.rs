@@ -13,14 +13,14 @@ use super::{
     step::Step,
     verdict::Verdict,
 };
-use crate::core::{lock::semaphore::Slots, time::Now};
+use crate::{lock::semaphore::Slots, time::Now};
 
 /// Orders of one apply; each attaches to one that still runs.
-pub const MAX_APPLY_ORDERS: u32 = 10;
+pub(crate) const MAX_APPLY_ORDERS: u32 = 10;
 /// Orders of one rollback; each attaches to one that still runs.
-pub const MAX_UNDO_ORDERS: u32 = 10;
+pub(crate) const MAX_UNDO_ORDERS: u32 = 10;
 /// Requests of one reboot.
-pub const MAX_REBOOT_REQUESTS: u32 = 5;
+pub(crate) const MAX_REBOOT_REQUESTS: u32 = 5;
 
 /// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ pub fn down_implies_holder(slots: &Slots, down: &BTreeSet<String>) -> Check {
 }
 
 /// Leaving the slot-holding phases always passes through release.
-pub fn leaving_passes_release(before: &State, after: &State) -> Check {
+pub(crate) fn leaving_passes_release(before: &State, after: &State) -> Check {
     let left = before.phase.held().is_some() && after.phase.held().is_none();
     if left && !matches!(before.phase, Phase::Releasing { .. }) {
         let how = format!("{} → {}", before.phase.word(), after.phase.word());
@@ -65,7 +65,7 @@ pub fn leaving_passes_release(before: &State, after: &State) -> Check {
 }
 
 /// A slot is held only from a grant on: the phases before it lead into the held ones one way only.
-pub fn holding_begins_with_a_grant(before: &State, after: &State) -> Check {
+pub(crate) fn holding_begins_with_a_grant(before: &State, after: &State) -> Check {
     let entered = before.phase.held().is_none() && after.phase.held().is_some();
     let allowed = matches!(
         (&before.phase, &after.phase),
@@ -82,7 +82,7 @@ pub fn holding_begins_with_a_grant(before: &State, after: &State) -> Check {
 /// Only a changed boot id proves a reboot: while it is the same, `Rebooting` is left only backwards,
 /// after the only request made is known to be refused, or into `Failed`. What a boot was to install is
 /// given back, or looked after.
-pub fn only_boot_id_proves_reboot(before: &State, after: &State) -> Check {
+pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Check {
     let Phase::Rebooting { boot, requests, .. } = &before.phase else { return Ok(()) };
     let same_boot = *boot == after.boot_id;
     let ok = match &after.phase {
@@ -103,7 +103,7 @@ pub fn only_boot_id_proves_reboot(before: &State, after: &State) -> Check {
 
 /// No reboot is ordered outside the window, unless an admin said now; with strategy off there is
 /// none at all, unless the cycle began before.
-pub fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> Check {
+pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> Check {
     let ordered = step
         .effects
         .iter()
@@ -116,7 +116,7 @@ pub fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> Check
 }
 
 /// Reboots that no update needs have a limit. One that was requested may be requested again.
-pub fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
+pub(crate) fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
     let Phase::Rebooting { job, requests: 1, .. } = &step.state.phase else { return Ok(()) };
     let ordered = step
         .effects
@@ -129,7 +129,7 @@ pub fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
 }
 
 /// A system that is tried is left by no reboot that is ordered, but in the rollback from it.
-pub fn a_try_is_not_rebooted_away(step: &Step) -> Check {
+pub(crate) fn a_try_is_not_rebooted_away(step: &Step) -> Check {
     let reboots = step.effects.iter().any(|(_, effect)| matches!(effect, Effect::Reboot(_)));
     match step.state.phase.held() {
         Some(job) if reboots && job.is_trial() => {
@@ -140,7 +140,7 @@ pub fn a_try_is_not_rebooted_away(step: &Step) -> Check {
 }
 
 /// Disturbing effects are ordered only while a slot is held.
-pub fn disturbs_only_while_holding(step: &Step) -> Check {
+pub(crate) fn disturbs_only_while_holding(step: &Step) -> Check {
     let disturbing = step.effects.iter().find(|(_, effect)| match effect {
         Effect::Drain
         | Effect::Apply(_)
@@ -174,7 +174,7 @@ pub fn disturbs_only_while_holding(step: &Step) -> Check {
 
 /// Checking and staging rest while a node changes: what they see of it is nothing to go by, and their
 /// answers must not outlive the cycle.
-pub fn supply_rests_while_holding(state: &State) -> Check {
+pub(crate) fn supply_rests_while_holding(state: &State) -> Check {
     if !state.may_check() && state.supply.task != SupplyTask::Idle {
         return broken("supply rests while holding", format!("{:?}", state.supply.task));
     }
@@ -199,7 +199,7 @@ pub fn attempts_are_bounded(state: &State) -> Check {
 
 /// An apply, or the rollback of one, is never left before its end: it goes on only by an answer to
 /// its order, or on a resume in another boot (`answered` in both cases).
-pub fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -> Check {
+pub(crate) fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -> Check {
     let (from, to) = (before.phase.word(), after.phase.word());
     if ["applying", "undoing"].contains(&from) && from != to && !answered {
         return broken("an apply is never cancelled", format!("{from} → {to}"));
@@ -208,7 +208,7 @@ pub fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -
 }
 
 /// A plan that is denied on this node, or is being rolled back on request, is never ordered again.
-pub fn denied_is_never_applied(step: &Step, before: &State) -> Check {
+pub(crate) fn denied_is_never_applied(step: &Step, before: &State) -> Check {
     let rolls_back = step.state.phase.held().is_some_and(|job| job.rollback);
     for (_, effect) in &step.effects {
         if let Effect::Apply(plan) | Effect::ApplyAtBoot { plan, .. } = effect
@@ -222,7 +222,7 @@ pub fn denied_is_never_applied(step: &Step, before: &State) -> Check {
 
 /// A plan is rolled back only if it failed or an administrator requests it, and only once. A node whose plan
 /// failed has halted the group.
-pub fn only_what_failed_is_undone(step: &Step) -> Check {
+pub(crate) fn only_what_failed_is_undone(step: &Step) -> Check {
     let promise = "only what failed is undone";
     let undo = step.effects.iter().find_map(|(_, effect)| match effect {
         Effect::Undo(plan) => Some(plan),
@@ -251,7 +251,7 @@ pub fn only_what_failed_is_undone(step: &Step) -> Check {
 }
 
 /// An undrain follows every drain: what was drained gives its slot back only after it.
-pub fn undrain_follows_drain(before: &State, after: &State) -> Check {
+pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> Check {
     let releases = matches!(after.phase, Phase::Releasing { .. });
     let allowed = match &before.phase {
         // Of these, none has begun to drain.

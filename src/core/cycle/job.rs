@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::command::Caller;
-use crate::core::packages::plan::PlanId;
+use crate::packages::plan::PlanId;
 
 /// What one cycle is about.
 #[allow(clippy::struct_excessive_bools, reason = "each of them is asked for by itself")]
@@ -124,7 +124,7 @@ impl Job {
     /// It is about a system that is tried, or to be tried, and was not rolled back: the next boot
     /// leaves it, unless it was confirmed.
     #[must_use]
-    pub fn is_trial(&self) -> bool {
+    pub(crate) fn is_trial(&self) -> bool {
         self.image && self.plan.is_some() && self.undone.is_none()
     }
 }

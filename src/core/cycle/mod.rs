@@ -11,7 +11,7 @@ pub mod hook;
 pub mod identity;
 pub mod invariants;
 pub mod job;
-pub mod patience;
+pub(crate) mod patience;
 pub mod policy;
 pub mod progress;
 pub mod reason;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{time::Mono, workloads::health::Awaited};
+use crate::{time::Mono, workloads::health::Awaited};
 
 /// What was awaited at the last look, and for how long something has been.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

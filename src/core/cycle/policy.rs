@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use crate::core::window::Schedule;
+use crate::window::Schedule;
 
 /// The part of the settings that decisions rest on.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,7 +48,7 @@ impl Policy {
 
     /// `base` varied by up to `spread` either way; `seed` and `round` choose how much.
     #[must_use]
-    pub fn varied(base: Duration, spread: Duration, seed: &str, round: u64) -> Duration {
+    pub(crate) fn varied(base: Duration, spread: Duration, seed: &str, round: u64) -> Duration {
         let place = fraction(&[seed.as_bytes(), &round.to_le_bytes()]);
         (base + spread.mul_f64(2.0 * place)).saturating_sub(spread)
     }

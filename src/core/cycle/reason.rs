@@ -1,9 +1,9 @@
 //! The reason of a failure: short enough to read in `status` or a message, with the failing program's own error.
 
-use crate::core::fleet::text::{cut, one_line};
+use crate::fleet::text::{cut, one_line};
 
 /// The longest reason: five lines of 100 characters.
-pub const MAX_BYTES: usize = 500;
+pub(crate) const MAX_BYTES: usize = 500;
 /// When two reasons are joined, the first keeps at least this much.
 const FIRST_REASON_BYTES: usize = 300;
 /// Room for the last clause of a reason, which names the log.

@@ -6,7 +6,7 @@ use super::{
     state::{Cause, Ended, Job, Phase, State, SupplyTask, Task},
     step::{Machine, Step, failure::interrupted},
 };
-use crate::core::time::{BootId, Now};
+use crate::time::{BootId, Now};
 
 /// Continues from `state`, found in boot `boot`. Idempotent: what is ordered may have been done, in
 /// part or in full, before the agent died.
@@ -22,7 +22,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         if !state.phase.job().is_some_and(|job| job.at_boot) {
             state.in_vain = 0;
         }
-        state.reboot_needed = crate::core::workloads::health::Evidence::No;
+        state.reboot_needed = crate::workloads::health::Evidence::No;
     }
     if let Phase::Rebooting { job, .. } | Phase::Failed { job, cause: Cause::Reboot, .. } =
         &state.phase

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::verdict::{Verdict, Word};
-use crate::core::packages::plan::PlanId;
+use crate::packages::plan::PlanId;
 
 /// The request. It lasts until the rollback has run, or until it is cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use super::{
     rollback::RollbackRequest,
     verdict::Verdict,
 };
-use crate::core::{
+use crate::{
     fleet::outage::Outage,
     lock::semaphore::Views,
     packages::{

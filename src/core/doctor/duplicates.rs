@@ -1,7 +1,7 @@
 //! Machines that share a machine id.
 
 use super::finding::{Finding, trouble};
-use crate::core::{
+use crate::{
     cycle::verdict::Word,
     fleet::{duplicates, overview::Fleet},
 };

@@ -4,7 +4,7 @@ use super::{
     facts::Store,
     finding::{Finding, note, trouble, warning, well},
 };
-use crate::core::lock::quorum::{Alarm, Cluster, Leader, Member};
+use crate::lock::quorum::{Alarm, Cluster, Leader, Member};
 
 /// The oldest etcd that is supported.
 const OLDEST: (u64, u64) = (3, 4);

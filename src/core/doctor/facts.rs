@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 
 use super::updaters::Neighbours;
-use crate::core::{
+use crate::{
     cycle::verdict::Verdict,
     fleet::{overview, record::Relayed},
     lock::{

@@ -6,7 +6,7 @@ use super::{
     finding::{Finding, Severity},
     lock,
 };
-use crate::core::{
+use crate::{
     cycle::verdict::{Concern, Verdict, Word},
     lock::semaphore::Halt,
 };

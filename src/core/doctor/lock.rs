@@ -6,7 +6,7 @@ use super::{
     facts::{Node, Store},
     finding::{Finding, Severity, note, trouble, warning, well},
 };
-use crate::core::lock::semaphore::{Halt, Holder, SlotsView};
+use crate::lock::semaphore::{Halt, Holder, SlotsView};
 
 pub(super) fn examine(store: &Store) -> Vec<Finding> {
     if store.cluster.as_ref().map_or(true, |cluster| !cluster.has_quorum()) {
@@ -180,7 +180,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::{
+    use crate::lock::{
         quorum::{Cluster, Leader, Member, Place, Status},
         semaphore::{Slots, testing},
     };

@@ -5,7 +5,7 @@ use super::{
     finding::{Finding, note, trouble, warning, well},
     kept, neighbours,
 };
-use crate::core::cycle::reason;
+use crate::cycle::reason;
 
 /// `lock_is_seen`: the lock is examined beside this.
 pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
@@ -175,7 +175,7 @@ fn at_risk(sentence: &String) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{
+    use crate::{
         cycle::verdict::{Verdict, Word},
         doctor::{
             facts::{Agent, Waits},

@@ -18,7 +18,7 @@ mod lock;
 mod machine;
 pub mod messages;
 mod neighbours;
-pub mod updaters;
+pub(crate) mod updaters;
 
 /// What `facts` mean, the worst first.
 #[must_use]

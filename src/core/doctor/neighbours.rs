@@ -100,7 +100,7 @@ fn snaps() -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::doctor::{testing::good, updaters::Neighbours};
+    use crate::doctor::{testing::good, updaters::Neighbours};
 
     fn of(mode: Mode, neighbours: Neighbours) -> Vec<(String, Severity)> {
         let machine = Machine { mode: Ok(mode), neighbours: Ok(neighbours), ..good() };

@@ -8,7 +8,7 @@ use super::{
     overview::{Fleet, Machine},
     text,
 };
-use crate::core::{
+use crate::{
     cycle::verdict::{Concern, Word},
     lock::semaphore::{Halt, Holder},
 };

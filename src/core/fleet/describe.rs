@@ -7,7 +7,7 @@ use super::{
     text,
     timeline::{Timeline, subject},
 };
-use crate::core::{
+use crate::{
     cycle::{
         explain::Explanation,
         gate,

@@ -87,5 +87,5 @@ pub fn sentence(names: &[String]) -> Option<String> {
 
 /// Gives a machine a new machine id. `systemd-machine-id-setup` may find the old one again, in D-Bus or in a
 /// container's environment. The agent is restarted, or else it would take its next slot under the old id.
-pub const NEW_MACHINE_ID: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
+pub(crate) const NEW_MACHINE_ID: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
                                   systemctl restart lockkeeperd";

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{cycle::state::IN_SERVICE, template::Keys};
+use crate::{cycle::state::IN_SERVICE, template::Keys};
 
 /// Newest schema of [`Listed`] known here.
 pub const SCHEMA: u32 = 1;

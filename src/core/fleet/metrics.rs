@@ -11,7 +11,7 @@ use super::{
     overview::{Fleet, NOT_HEARD, UNKNOWN},
     record::{NodeRecord, Report},
 };
-use crate::core::{
+use crate::{
     cycle::{
         state::{DOWN, IN_SERVICE},
         verdict::Word,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{cycle::state::Phase, lock::semaphore::Holder};
+use crate::{cycle::state::Phase, lock::semaphore::Holder};
 
 /// Newest schema of [`Missed`] known here.
 pub const SCHEMA: u32 = 1;
@@ -143,7 +143,7 @@ pub fn may_leave(phase: &Phase) -> bool {
 mod tests {
 
     use super::*;
-    use crate::core::lock::semaphore::testing;
+    use crate::lock::semaphore::testing;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

@@ -8,7 +8,7 @@ pub mod listed;
 pub mod messages;
 pub mod metrics;
 pub mod missed;
-pub mod outage;
+pub(crate) mod outage;
 pub mod overview;
 pub mod record;
 pub mod select;

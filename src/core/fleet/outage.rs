@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::core::lock::semaphore::{Holder, Views};
+use crate::lock::semaphore::{Holder, Views};
 
 /// How long an outage is reported.
 const REPORTED: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -20,7 +20,7 @@ pub struct Outage {
 impl Outage {
     /// What is left of it after a look at the lock. A slot that is taken later excuses nothing.
     #[must_use]
-    pub fn after_look(self, views: &Views, node: &str) -> Option<Self> {
+    pub(crate) fn after_look(self, views: &Views, node: &str) -> Option<Self> {
         let by_hand =
             views.values().filter_map(|view| view.slots.holder(node)).any(Holder::by_hand);
         (self.confirmed || !by_hand).then_some(Self { confirmed: true, ..self })
@@ -28,7 +28,7 @@ impl Outage {
 
     /// Whether it is to be reported.
     #[must_use]
-    pub fn is_news(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_news(&self, now: Timestamp) -> bool {
         self.confirmed && now.duration_since(self.back) < REPORTED
     }
 }

@@ -13,7 +13,7 @@ use super::{
     record::{NodeRecord, Relayed, Report, shared},
     text,
 };
-use crate::core::lock::semaphore::{Holder, Views};
+use crate::lock::semaphore::{Holder, Views};
 
 /// Stands for the verdict and the service state of a silent machine: silence must not look like health.
 pub const NOT_HEARD: &str = "not-heard";

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{record::Cycle, text};
-use crate::core::cycle::{
+use crate::cycle::{
     gate,
     job::{Ended, Job},
     policy::Policy,

@@ -6,12 +6,12 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::semaphore::{Halt, Slots, Views};
-use crate::core::time::Mono;
+use crate::time::Mono;
 
 impl Halt {
     /// Whether an admin made this halt, rather than a machine that failed.
     #[must_use]
-    pub fn is_deliberate(&self) -> bool {
+    pub(crate) fn is_deliberate(&self) -> bool {
         self.by.starts_with("an admin") || self.expires.is_some()
     }
 
@@ -124,7 +124,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::semaphore::SlotsView;
+    use crate::lock::semaphore::SlotsView;
 
     fn halt(secs: Option<i64>) -> Halt {
         Halt {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::semaphore::{Holder, Views};
-use crate::core::time::Mono;
+use crate::time::Mono;
 
 /// What an observer remembers of the holders it sees.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ impl Overdue {
 mod tests {
 
     use super::*;
-    use crate::core::lock::semaphore::{Slots, SlotsView, testing};
+    use crate::lock::semaphore::{Slots, SlotsView, testing};
 
     fn holder(node: &str, expected_secs: u64) -> Holder {
         Holder {

@@ -3,7 +3,7 @@
 //! The lock lives in etcd, and etcd may live on the machines that the lock lets down. So a machine
 //! with a member goes down only while all voters are well, and counts as back only when they are again.
 
-use crate::core::workloads::health::Evidence;
+use crate::workloads::health::Evidence;
 
 /// Entries a voter may be behind the furthest one. etcd keeps this many for slow followers; one that
 /// is further behind needs a whole snapshot first.
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// The voters that are not well, each with its ailment.
     #[must_use]
-    pub fn ill(&self) -> Vec<(&Member, String)> {
+    pub(crate) fn ill(&self) -> Vec<(&Member, String)> {
         let newest = self.newest();
         self.voters().filter_map(|member| Some((member, member.ailment(newest)?))).collect()
     }
@@ -285,7 +285,7 @@ impl Cluster {
 
     /// So many voters, but not all of three or more, run on this machine that it can never go down.
     #[must_use]
-    pub fn crowded(&self) -> Option<String> {
+    pub(crate) fn crowded(&self) -> Option<String> {
         let (voters, left) = (self.voters().count(), self.voters().filter(|m| !m.here()).count());
         (left < self.needed() && left > 0 && voters > 2).then(|| {
             format!(

@@ -250,7 +250,7 @@ impl Slots {
 
     /// The value with this very holder (node and nonce) marked as overdue.
     #[must_use]
-    pub fn with_overdue(&self, node: &str, nonce: &str) -> Self {
+    pub(crate) fn with_overdue(&self, node: &str, nonce: &str) -> Self {
         let mut next = self.clone();
         for holder in next.holders.iter_mut().filter(|h| h.node == node && h.nonce == nonce) {
             holder.overdue = true;
@@ -274,8 +274,10 @@ impl Ticket {
 }
 
 /// Holders for tests.
-#[cfg(test)]
-pub(crate) mod testing {
+/// Values for tests, also those of other crates.
+#[cfg(any(test, feature = "testing"))]
+#[allow(missing_docs, clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
+pub mod testing {
     use super::{Holder, Timestamp};
 
     pub fn holder(node: &str) -> Holder {

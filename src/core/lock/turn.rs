@@ -195,7 +195,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::lock::semaphore::{Halt, testing};
+    use crate::lock::semaphore::{Halt, testing};
 
     const LEASE: i64 = 7;
 

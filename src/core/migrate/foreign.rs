@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::lock::semaphore::{MEMBERS_GROUP, is_group_name};
+use crate::lock::semaphore::{MEMBERS_GROUP, is_group_name};
 
 /// Whose lock is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -13,7 +13,7 @@ use std::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::cycle::verdict::{Verdict, Word};
+use crate::cycle::verdict::{Verdict, Word};
 
 /// Format of [`Verified`] and [`Soaking`].
 pub const SCHEMA: u32 = 1;

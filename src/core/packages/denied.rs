@@ -6,7 +6,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::plan::PlanId;
-use crate::core::container_images::{
+use crate::container_images::{
     name::is_same,
     pull::short,
     recreate::{self, Journal},
@@ -147,7 +147,7 @@ impl Lift {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::container::Engine;
+    use crate::workloads::container::Engine;
 
     fn plan(digits: &str) -> PlanId {
         PlanId::parse(&format!("{digits:0<64}")).unwrap()

@@ -2,6 +2,7 @@
 
 pub mod canary;
 pub mod choice;
+pub mod deb_version;
 pub mod denied;
 pub mod old_kernels;
 pub mod plan;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::choice::{KeptBack, Objection};
-use crate::core::digest::{hex, is_sha256};
+use crate::digest::{hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
 ///
@@ -197,7 +197,7 @@ pub fn is_of_the_machine(name: &str) -> bool {
         || ["kernel", "kernel-core", "kernel-rt", "linux-firmware", "microcode_ctl"].contains(&name)
 }
 
-/// A whole system, as it goes into a slot ([`boot_slot`](crate::core::images)).
+/// A whole system, as it goes into a slot ([`boot_slot`](crate::images)).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SystemImage {
@@ -328,8 +328,10 @@ impl Plan {
 }
 
 /// Plans for tests.
-#[cfg(test)]
-pub(crate) mod testing {
+/// Values for tests, also those of other crates.
+#[cfg(any(test, feature = "testing"))]
+#[allow(missing_docs, clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
+pub mod testing {
     use super::{PackageChange, Plan};
 
     pub fn change(name: &str, arch: &str, from: Option<&str>, to: &str) -> PackageChange {

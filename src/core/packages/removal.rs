@@ -1,7 +1,7 @@
 //! May an installed package go, for an update that would have it removed?
 
 use super::choice::Rules;
-use crate::core::glob::any_matches;
+use crate::glob::any_matches;
 
 /// An installed package that an update would have removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub fn objection(rules: &Rules, package: &Removable) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::packages::choice::{Distribution, Origins};
+    use crate::packages::choice::{Distribution, Origins};
 
     #[test]
     fn what_a_machine_or_its_admin_needs_stays() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     fleet::text::{line, span},
     time::Now,

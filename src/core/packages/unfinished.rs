@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{
+use crate::{
     cycle::{
         blocker::{Blocker, Kind},
         verdict::{Verdict, Word},
@@ -79,7 +79,7 @@ pub struct Repairs {
 
 impl Repairs {
     /// A look at the packages.
-    pub fn see(&mut self, seen: &Unfinished) {
+    pub(crate) fn see(&mut self, seen: &Unfinished) {
         if seen.at_work.is_none() {
             self.broken.clone_from(&seen.broken);
             self.tried.retain(|tried| seen.broken.contains(tried));
@@ -88,7 +88,7 @@ impl Repairs {
 
     /// Is there something that was not tried yet?
     #[must_use]
-    pub fn are_due(&self) -> bool {
+    pub(crate) fn are_due(&self) -> bool {
         self.broken.iter().any(|broken| !self.tried.contains(broken))
     }
 

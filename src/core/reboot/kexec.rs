@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::time::BootId;
+use crate::time::BootId;
 
 /// Format of the stored [`Note`].
 pub const SCHEMA: u32 = 2;

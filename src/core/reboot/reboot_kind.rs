@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::reason::Reason;
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     time::BootId,
     workloads::health::Evidence,

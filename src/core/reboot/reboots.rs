@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     time::{BootId, Now},
 };
@@ -52,7 +52,7 @@ impl Reboots {
 
     /// A look at what is installed. Updates of others count, too; but the hour stays: a machine that
     /// installs something at each boot would never rest.
-    pub fn see(&mut self, installed: &str) {
+    pub(crate) fn see(&mut self, installed: &str) {
         if self.installed.as_deref().is_some_and(|before| before != installed) {
             self.count = 0;
         }
@@ -63,7 +63,7 @@ impl Reboots {
     ///
     /// # Errors
     /// The verdict that forbids it.
-    pub fn may_another(&self, boot: &BootId, now: Now, reason: &str) -> Result<(), Verdict> {
+    pub(crate) fn may_another(&self, boot: &BootId, now: Now, reason: &str) -> Result<(), Verdict> {
         let Some(last) = &self.last else { return Ok(()) };
         let at = last.at.wall;
         if self.count >= MOST {
@@ -109,7 +109,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::time::Mono;
+    use crate::time::Mono;
 
     const HOUR: i64 = 3600;
 

@@ -47,7 +47,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, Health, testing::running},
         record::Units,
         unit::testing::service,

@@ -10,7 +10,7 @@ use super::{
     restore_policy::Restore,
     unit::Unit,
 };
-use crate::core::glob::any_matches;
+use crate::glob::any_matches;
 
 /// What kind of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,7 +238,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, Policy, testing::running},
         unit::testing::{service, words},
     };

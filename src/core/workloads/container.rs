@@ -138,7 +138,7 @@ impl fmt::Display for Policy {
 
 /// Whether an engine starts a container at boot by itself that ended badly, or well, with the shutdown.
 #[must_use]
-pub fn by_policy(engine: Engine, policy: Policy, ended_badly: bool) -> bool {
+pub(crate) fn by_policy(engine: Engine, policy: Policy, ended_badly: bool) -> bool {
     let starts = match policy {
         Policy::No => false,
         Policy::OnFailure => ended_badly,

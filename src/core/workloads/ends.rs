@@ -96,7 +96,7 @@ pub fn failed_before(notes: &[Note], until: Timestamp) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, Policy, testing::running},
         owner::Starter,
         record::{Record, RecordedUnit, Units},

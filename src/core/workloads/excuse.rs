@@ -56,7 +56,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::testing::running, record::Units, unit::testing::service,
         workload_state::Observed,
     };

@@ -133,7 +133,7 @@ fn is_of_a_package(file: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, Policy, testing::running},
         unit::testing::{service, words},
     };

@@ -1,14 +1,14 @@
 //! Units and containers: what ran before a reboot, whose it is, and whether it is back.
 
 pub mod address;
-pub mod awaited;
+pub(crate) mod awaited;
 pub mod boot;
 pub mod check;
 pub mod cluster;
 pub mod container;
 pub mod ends;
 pub mod excuse;
-pub mod failures;
+pub(crate) mod failures;
 pub mod health;
 pub mod meanwhile;
 pub mod nameless;
@@ -17,7 +17,7 @@ pub mod orphan;
 pub mod outlook;
 pub mod owner;
 pub mod record;
-pub mod restless;
+pub(crate) mod restless;
 pub mod restore_policy;
 pub mod risk;
 pub mod rootless;

@@ -47,10 +47,9 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::record::Unit;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::testing::running,
-        record::Units,
+        record::{Unit, Units},
         unit::testing::{service, words},
         workload_state::{Observed, WorkloadState},
     };

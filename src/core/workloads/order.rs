@@ -133,8 +133,10 @@ fn of_service(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::container::Compose;
-    use crate::core::workloads::record::{Engine, Policy};
+    use crate::workloads::{
+        container::Compose,
+        record::{Engine, Policy},
+    };
 
     fn container(service: &str, depends_on: &str) -> RecordedContainer {
         RecordedContainer {
@@ -153,7 +155,7 @@ mod tests {
             unhealthy: false,
             started: None,
             restless: false,
-            restore: crate::core::workloads::restore_policy::Restore::Required,
+            restore: crate::workloads::restore_policy::Restore::Required,
             health_timeout_secs: None,
             compose: Some(Compose::new("shop", service, Some(depends_on))),
             joins: Vec::new(),

@@ -32,7 +32,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, testing::running},
         record::Units,
     };

@@ -131,14 +131,11 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-
-    use crate::core::workloads::{
+    use crate::workloads::{
         boot::PODMAN_RESTART,
-        record::{Engine, Policy, Unit},
-    };
-    use crate::core::workloads::{
         cluster::Managers,
         container::{Container, testing::running},
+        record::{Engine, Policy, Unit},
         restore_policy::RestorePolicy,
         unit::testing::{service, words},
     };

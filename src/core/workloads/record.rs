@@ -17,7 +17,7 @@ pub use super::{
     container::{Container, Engine, Health, Policy},
     unit::{Unit, Units},
 };
-use crate::core::glob::any_matches;
+use crate::glob::any_matches;
 
 /// Format of the stored record.
 pub const SCHEMA: u32 = 1;
@@ -385,7 +385,7 @@ impl fmt::Display for RecordedContainer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::testing::running,
         restore_policy::{
             Restore::{BestEffort, No, Required},

@@ -9,7 +9,7 @@ use super::unit::FRESH;
 /// Whether something was restarted by itself more than once, and last so short a time ago that it is going to
 /// be again.
 #[must_use]
-pub fn is_restless(restarts: u32, since: Option<Timestamp>, now: Timestamp) -> bool {
+pub(crate) fn is_restless(restarts: u32, since: Option<Timestamp>, now: Timestamp) -> bool {
     restarts > 1 && since.is_some_and(|since| now.duration_since(since) < FRESH)
 }
 

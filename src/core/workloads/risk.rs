@@ -30,7 +30,7 @@ const OTHERS: [&str; 17] = [
 
 /// Where file systems are mounted that somebody has mounted since the boot, and that no unit knows: nothing
 /// mounts them again. With the kind of each.
-pub fn mounted_by_hand(boot: &Boot) -> impl Iterator<Item = (String, &str)> {
+pub(crate) fn mounted_by_hand(boot: &Boot) -> impl Iterator<Item = (String, &str)> {
     let automatic: Vec<String> =
         boot.units.values().filter(|unit| unit.service_type == "autofs").map(place).collect();
     let by_hand = boot.units.values().filter(move |unit| {
@@ -116,7 +116,7 @@ fn is_later(at: Option<Timestamp>, than: Option<Timestamp>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{container::testing::running, unit::testing::service};
+    use crate::workloads::{container::testing::running, unit::testing::service};
 
     fn at(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()

@@ -87,7 +87,7 @@ pub fn plain(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::workload_state::restarted;
+    use crate::workloads::workload_state::restarted;
 
     #[test]
     fn what_a_user_says_is_named_after_the_user_and_kept_within_bounds() {

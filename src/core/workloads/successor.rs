@@ -82,7 +82,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Compose, testing::running},
         record::Units,
     };

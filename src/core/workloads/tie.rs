@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::record::{Unit, Units};
-use crate::core::packages::plan::Plan;
+use crate::packages::plan::Plan;
 
 /// Packages that every container of an engine runs by.
 const ENGINES: &[(&str, &[&str])] = &[
@@ -58,7 +58,7 @@ pub fn ties(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{packages::plan::testing::plan, workloads::unit::testing::service};
+    use crate::{packages::plan::testing::plan, workloads::unit::testing::service};
 
     #[test]
     fn a_package_is_tied_by_its_files_or_as_an_engine() {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::core::time::Mono;
+use crate::time::Mono;
 
 /// The first pause; each is twice as long as the one before.
 const FIRST: Duration = Duration::from_secs(1);

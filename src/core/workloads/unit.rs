@@ -122,7 +122,7 @@ impl Unit {
 
     /// It is a job that is at work.
     #[must_use]
-    pub fn is_job(&self) -> bool {
+    pub(crate) fn is_job(&self) -> bool {
         self.service_type == "oneshot" && self.active == "activating"
     }
 
@@ -149,7 +149,7 @@ impl Unit {
 
     /// systemd waits to start it again after it ended badly.
     #[must_use]
-    pub fn between_restarts(&self) -> bool {
+    pub(crate) fn between_restarts(&self) -> bool {
         self.active == "activating" && self.sub.starts_with("auto-restart")
     }
 

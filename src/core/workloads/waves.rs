@@ -44,7 +44,7 @@ pub fn waves(record: &Record, units: &[String], containers: &[usize]) -> Vec<Wav
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::{
+    use crate::workloads::{
         container::{Container, testing::running},
         record::Units,
         unit::{Unit, testing::service},

@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::unit::{Unit, Units};
-use crate::core::fleet::text;
+use crate::fleet::text;
 
 /// So long after its start a job, or Compose, is waited for: some never end.
 const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
@@ -43,7 +43,7 @@ pub fn at_work(units: &Units, deployments: &[Process], now: Timestamp) -> Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::unit::testing::{service, words};
+    use crate::workloads::unit::testing::{service, words};
 
     #[test]
     fn a_job_is_waited_for_for_a_limited_time_and_what_is_starting_for_as_long_as_systemd_does() {

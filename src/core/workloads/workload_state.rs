@@ -303,7 +303,7 @@ pub(crate) fn fails(unit: &Unit) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workloads::container::testing::running;
+    use crate::workloads::container::testing::running;
 
     fn unit(name: &str, active: &str, sub: &str) -> Unit {
         Unit {

@@ -6,7 +6,7 @@ use super::{
     container::Engine,
     record::{Container, Unit},
 };
-use crate::core::container_images::name::is_same;
+use crate::container_images::name::is_same;
 
 /// A container by its engine and name.
 pub type Named = (Engine, String);
@@ -25,7 +25,7 @@ pub fn runs(command: &[String]) -> Option<Named> {
 
 /// What a unit's command line says about making its container again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub(crate) struct Made {
     /// The container.
     pub named: Named,
     /// It takes the place of one that is left (`--replace`), or leaves none behind (`--rm`).
@@ -36,7 +36,7 @@ pub struct Made {
 
 /// The container that `docker run --name NAME …` makes again at each start. `docker start NAME` does not.
 #[must_use]
-pub fn makes(command: &[String]) -> Option<Made> {
+pub(crate) fn makes(command: &[String]) -> Option<Made> {
     let (engine, verb, rest) = split(command)?;
     let named = (engine, named(rest).filter(|_| verb == "run")?);
     let has = |option: &str| rest.iter().any(|word| word == option);
@@ -52,7 +52,7 @@ pub fn makes(command: &[String]) -> Option<Made> {
 /// The engine, and the words after its verb, where the command makes a container at each start and does not
 /// name it.
 #[must_use]
-pub fn makes_nameless(command: &[String]) -> Option<(Engine, &[String])> {
+pub(crate) fn makes_nameless(command: &[String]) -> Option<(Engine, &[String])> {
     let (engine, verb, rest) = split(command)?;
     (verb == "run" && named(rest).is_none()).then_some((engine, command))
 }
@@ -75,7 +75,7 @@ pub fn uses(command: &[String], reference: &str) -> bool {
 
 /// Whether the command has Compose run a project for as long as it runs itself: not with `--detach`.
 #[must_use]
-pub fn composes(command: &[String]) -> bool {
+pub(crate) fn composes(command: &[String]) -> bool {
     let all = words(command);
     let Some(at) = all.iter().position(is_compose) else { return false };
     let rest = &all[at + 1..];
@@ -152,7 +152,7 @@ pub fn is_made_up(name: &str) -> bool {
 /// Containers that a unit makes again at each start without naming them (`docker run IMAGE`), with that unit:
 /// for each command the one that was started at the same time.
 #[must_use]
-pub fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
+pub(crate) fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
     let mut found = BTreeMap::new();
     for unit in units {
         for (engine, command) in unit.starts.iter().filter_map(|c| makes_nameless(c)) {

@@ -1,5 +1,5 @@
 //! Pulling images, and recreating containers from them.
 
 pub(super) mod moving;
-pub mod pull;
-pub mod recreate;
+pub(crate) mod pull;
+pub(crate) mod recreate;

@@ -1,16 +1,14 @@
 //! Names of images that a pull moves, and how they are put back after an interruption.
 
+use lockkeeper_containers::{self as containers, Client, ContainerError};
+use lockkeeper_core::{
+    channel::pins::Images, container_images::name::Tag, workloads::container::Engine,
+};
+use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::{
-    adapters::{
-        containers::{self, Client, ContainerError},
-        state_file,
-    },
-    core::{channel::pins::Images, container_images::name::Tag, workloads::container::Engine},
-    executor::{context::Context, error::WorkloadError, rules::Rules},
-};
+use crate::{context::Context, error::WorkloadError, rules::Rules};
 
 /// Format of [`Moving`].
 pub(super) const SCHEMA: u32 = 1;

@@ -3,30 +3,26 @@
 //! Nothing changes by it but the disk (and what [`recreate`] knows of it): a name stands for the image it stood for before, so that neither a
 //! restart nor a reboot runs another one unasked.
 
+use lockkeeper_containers::{self as containers, Client};
+use lockkeeper_core::{
+    channel::pins::Images,
+    container_images::{
+        name::Tag,
+        pull::{Behind, Fate, Image, Named, Owner, Pull, Report},
+        recreate::Pulled,
+    },
+    error::chain,
+    glob::any_matches,
+    workloads::record::Record,
+};
+use lockkeeper_host::state_file;
 use tracing::info;
 
 use super::{
     moving::{KEPT, Moving, SCHEMA, allowed, put_back, put_back_cut_off},
     recreate::{self, Around},
 };
-use crate::{
-    adapters::{
-        containers::{self, Client},
-        state_file,
-    },
-    core::{
-        channel::pins::Images,
-        container_images::{
-            name::Tag,
-            pull::{Behind, Fate, Image, Named, Owner, Pull, Report},
-            recreate::Pulled,
-        },
-        glob::any_matches,
-        workloads::record::Record,
-    },
-    executor::{context::Context, error::WorkloadError, rules::Rules, workloads::record::observe},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, rules::Rules, workloads::record::observe};
 
 /// Pulls every name of a running container that is a tag and that one of the patterns fits. What cannot be
 /// pulled is part of the answer.

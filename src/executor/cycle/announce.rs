@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
+use lockkeeper_config::duration;
+use lockkeeper_host::node;
+use lockkeeper_systemd::sessions;
 use tracing::info;
 
-use crate::{
-    adapters::{node, systemd::sessions},
-    config::duration,
-    executor::{context::Context, error::WorkloadError},
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// Writes to every terminal that somebody is logged in on.
-pub async fn announce(context: &Context, left: Duration) -> Result<(), WorkloadError> {
+pub(crate) async fn announce(context: &Context, left: Duration) -> Result<(), WorkloadError> {
     let sessions = context.systemd.sessions().await?;
     // It is for people: a machine without a readable name is told of all the same.
     let name = node::name().unwrap_or_else(|_| "this machine".to_owned());

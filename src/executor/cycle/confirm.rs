@@ -2,17 +2,11 @@
 
 use std::time::Duration;
 
-use crate::{
-    adapters::{
-        clock,
-        layout::Layout,
-        package_manager,
-        packages::{
-            PackageError,
-            plans::{self, Outcome, Way},
-        },
-    },
-    core::packages::plan::PlanId,
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_host::{clock, layout::Layout};
+use lockkeeper_packages::{
+    PackageError, package_manager,
+    plans::{self, Outcome, Way},
 };
 
 /// Removes a plan's stage and its rollback. Its document, result and log stay as a small record until another

@@ -1,5 +1,5 @@
 //! What every cycle needs, whatever it installs: announcements, hooks, and cleaning up.
 
-pub mod announce;
+pub(crate) mod announce;
 pub mod confirm;
-pub mod hooks;
+pub(crate) mod hooks;

@@ -5,17 +5,13 @@
 
 use std::time::Duration;
 
+use lockkeeper_core::error::chain;
+use lockkeeper_host::node;
+use lockkeeper_systemd::scripts::{self, End, Found, Order};
 use tracing::{info, warn};
 use zbus::Connection;
 
-use crate::{
-    adapters::{
-        node,
-        scripts::{self, End, Found, Order},
-    },
-    executor::context::Context,
-    observe::logging::chain,
-};
+use crate::context::Context;
 
 /// Each is ended after this long.
 const LIMIT: Duration = Duration::from_secs(60);

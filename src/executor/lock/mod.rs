@@ -1,3 +1,3 @@
 //! The lock's only job for root: the admin's programs that tell whether a holder is gone.
 
-pub mod gone;
+pub(crate) mod gone;

@@ -1,38 +1,31 @@
 //! `Apply`: the transaction of a staged plan.
 
 use jiff::Timestamp;
+use lockkeeper_api::{error::Error, executor::ApplyReport};
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::{clock, forgets, layout::Layout};
+use lockkeeper_images::image_plan::{self, ImagePlan};
+use lockkeeper_packages::{
+    PackageError, faulty, package_manager,
+    plans::{self, Outcome, Way},
+    snapshot,
+};
 
 use super::run::{Run, RunError};
 use crate::{
-    adapters::{
-        clock, forgets,
-        layout::Layout,
-        package_manager,
-        packages::{
-            PackageError, faulty,
-            plans::{self, Outcome, Way},
-            snapshot,
-        },
-    },
-    core::packages::plan::PlanId,
-    dbus::{error::Error, executor::ApplyReport},
-    executor::{
-        answer::{done, packages as answered},
-        channel,
-        context::Context,
-        images::image_plan::{self, ImagePlan},
-        rules::Rules,
-    },
-    observe::logging::chain,
+    answer::{done, packages as answered},
+    channel,
+    context::Context,
+    rules::Rules,
 };
 
-impl From<Outcome> for ApplyReport {
-    fn from(outcome: Outcome) -> Self {
-        match outcome {
-            Outcome::Complete => Self::Applied,
-            Outcome::Refused { reason } => Self::Refused { reason },
-            Outcome::Failed { reason } => Self::Failed { reason, alone: false },
-        }
+/// What the agent is told of an installation.
+#[must_use]
+pub fn apply_report(outcome: Outcome) -> ApplyReport {
+    match outcome {
+        Outcome::Complete => ApplyReport::Applied,
+        Outcome::Refused { reason } => ApplyReport::Refused { reason },
+        Outcome::Failed { reason } => ApplyReport::Failed { reason, alone: false },
     }
 }
 
@@ -109,7 +102,7 @@ pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
         let reason = format!("plan {id} was undone; to try it again, stage it again");
         return Ok(ApplyReport::Refused { reason });
     }
-    let report = run.to_its_end().await?.into();
+    let report = apply_report(run.to_its_end().await?);
     let ApplyReport::Failed { reason, .. } = report else { return Ok(report) };
     // An unreadable list must not hide why the transaction failed. The group is halted then.
     let alone = answered(faulty::recall(run.layout)).is_ok_and(|faulty| faulty.is_in(&plan));
@@ -145,7 +138,7 @@ pub async fn verify_installed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::packages::run::tests::layout;
+    use crate::packages::run::tests::layout;
 
     #[test]
     fn a_plan_that_cannot_be_read_is_refused_only_when_it_was_never_begun() {

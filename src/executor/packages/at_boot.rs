@@ -8,33 +8,29 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use lockkeeper_api::executor::{ApplyReport, RebootReport};
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::{
+    command::{Command, CommandError},
+    layout::Layout,
+    state_file::{self, StateFileError},
+};
+use lockkeeper_packages::{
+    PackageError, package_manager,
+    plans::{self, Outcome, Way},
+};
+use lockkeeper_systemd::{
+    login::Rebooting,
+    transient::{self, TransientError, UnitState},
+    update_link::{self, Whose},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     apply,
     run::{self, Run, RunError},
 };
-use crate::{
-    adapters::{
-        command::{Command, CommandError},
-        layout::Layout,
-        package_manager,
-        packages::{
-            PackageError,
-            plans::{self, Outcome, Way},
-        },
-        state_file::{self, StateFileError},
-        systemd::{
-            login::Rebooting,
-            transient::{self, TransientError, UnitState},
-            update_link::{self, Whose},
-        },
-    },
-    core::packages::plan::PlanId,
-    dbus::executor::{ApplyReport, RebootReport},
-    executor::{context::Context, error::WorkloadError, reboot::request},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, reboot::request};
 
 const SCHEMA: u32 = 1;
 /// Whoever makes or removes the link a second time meets the unit.
@@ -272,7 +268,7 @@ pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
 
 /// Tried afresh, it would have the machine reboot each time.
 fn refused_has_failed(outcome: Outcome) -> ApplyReport {
-    match outcome.into() {
+    match super::apply::apply_report(outcome) {
         ApplyReport::Refused { reason } => ApplyReport::Failed { reason, alone: false },
         other => other,
     }
@@ -293,8 +289,9 @@ fn unbegun(was_ordered: bool) -> ApplyReport {
 mod tests {
     use std::{fs, path::Path};
 
+    use lockkeeper_core::packages::plan::testing::plan;
+
     use super::*;
-    use crate::core::packages::plan::testing::plan;
 
     /// A system in a directory, with a plan that is written down and not staged.
     fn system() -> (tempfile::TempDir, Layout, PlanId) {

@@ -2,29 +2,22 @@
 
 use std::ops::ControlFlow;
 
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_core::{
+    channel::allowed::Allowed,
+    error::chain,
+    packages::{canary::Ripe, plan::Plan},
+};
+use lockkeeper_host::{clock, forgets, layout::Layout};
+use lockkeeper_images::image_plan;
+use lockkeeper_packages::{PackageError, Resolved, Wanted, package_manager, plans};
+
 use super::{follower, rollback};
 use crate::{
-    adapters::{
-        clock, forgets,
-        layout::Layout,
-        package_manager,
-        packages::{PackageError, Resolved, Wanted, plans},
-    },
-    core::{
-        channel::allowed::Allowed,
-        packages::{canary::Ripe, plan::Plan},
-    },
-    dbus::executor::CheckReport,
-    executor::{
-        channel::Following,
-        images::{
-            arrival::{self, Offered},
-            image_plan,
-        },
-        reboot::evidence,
-        rules::Rules,
-    },
-    observe::logging::chain,
+    channel::Following,
+    image_arrival::{self as arrival, Offered},
+    reboot::evidence,
+    rules::Rules,
 };
 
 /// Refreshes the private lists, resolves, and writes the plan down so that it can be staged. Of what

@@ -2,23 +2,18 @@
 
 use std::time::Duration;
 
+use lockkeeper_core::{
+    error::chain,
+    packages::denied::{Denials, Lift},
+};
+use lockkeeper_host::{clock, os_release};
+use lockkeeper_images::image_plan::ImagePlan;
+use lockkeeper_packages::{apt::upgrade, faulty};
 use tokio::time::timeout;
 use tracing::info;
 use zbus::Connection;
 
-use crate::{
-    adapters::{
-        apt::upgrade,
-        clock,
-        packages::{self, faulty},
-    },
-    core::packages::denied::{Denials, Lift},
-    executor::{
-        container_images::recreate, context::Context, error::WorkloadError,
-        images::image_plan::ImagePlan,
-    },
-    observe::logging::chain,
-};
+use crate::{container_images::recreate, context::Context, error::WorkloadError};
 
 /// So long a pull of images that is under way is waited for.
 const PULLING: Duration = Duration::from_secs(60);
@@ -77,7 +72,7 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
 fn upgraded(context: &Context, release: &str, by: &str) -> Result<(), WorkloadError> {
     let layout = &context.layout;
     let mut memory = upgrade::recall(layout)?.unwrap_or_default();
-    let done = memory.confirm(release, by, clock::wall(), &packages::distribution(layout));
+    let done = memory.confirm(release, by, clock::wall(), &os_release::distribution(layout));
     if done.map_err(WorkloadError::Upgrade)? {
         upgrade::remember(layout, &memory)?;
         info!("{by} says that the upgrade to {release} is done: it is this machine's release now");

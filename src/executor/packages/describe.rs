@@ -1,17 +1,12 @@
 //! `Describe` and `Changelogs`: what there is to know of a staged plan, for people. Nothing is decided
 //! by it.
 
-use crate::{
-    adapters::{
-        layout::Layout,
-        package_manager,
-        packages::{
-            PackageError, plans,
-            way_back::{Earlier, How},
-        },
-    },
-    core::packages::plan::PlanId,
-    dbus::executor::{Back, Changelog, PackageDetails, PlanDetails},
+use lockkeeper_api::executor::{Back, Changelog, PackageDetails, PlanDetails};
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{
+    PackageError, package_manager, plans,
+    way_back::{Earlier, How},
 };
 
 /// What the staging of a plan has found out.

@@ -3,20 +3,17 @@
 //! Most archives offer only the newest version of a package. Until that one has passed its soak, the stage is the
 //! only source of the version that the follower may install.
 
-use tracing::warn;
-
-use crate::{
-    adapters::{
-        layout::Layout,
-        packages::{PackageError, PackageManager, Resolved, plans},
-    },
-    core::packages::{
+use lockkeeper_core::{
+    error::chain,
+    packages::{
         canary::Ripe,
         choice::{Code, KeptBack},
         plan::{PackageChange, Plan},
     },
-    observe::logging::chain,
 };
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{PackageError, PackageManager, Resolved, plans};
+use tracing::warn;
 
 /// Returns the staged plan if it has a version that `found` lacks, and may still be installed. `choice` identifies
 /// the rules in force.

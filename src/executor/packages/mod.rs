@@ -12,4 +12,4 @@ pub mod rollback;
 pub mod run;
 pub mod stage;
 pub mod undo;
-pub mod unfinished;
+pub(crate) mod unfinished;

@@ -2,26 +2,21 @@
 
 use std::time::Duration;
 
+use lockkeeper_config::settings::OldKernels;
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::{command::own_program, layout::Layout};
+use lockkeeper_images::storage::Place;
+use lockkeeper_packages::{
+    PackageError, kernel::running_release, kernels::Kernels, package_manager, plans,
+};
+use lockkeeper_systemd::transient;
 use zbus::Connection;
 
 use super::{
     run::{self, RunError},
     unfinished,
 };
-use crate::{
-    adapters::{
-        image_slots::Place,
-        kernel::running_release,
-        layout::Layout,
-        package_manager,
-        packages::{PackageError, kernels::Kernels, plans},
-        systemd::transient,
-    },
-    config::settings::OldKernels,
-    core::packages::plan::PlanId,
-    executor::{context::Context, own_unit, rules::Rules},
-    observe::logging::chain,
-};
+use crate::{context::Context, rules::Rules};
 
 /// The word the unit's main process is started with.
 pub const VERB: &str = "run-old-kernels";
@@ -30,7 +25,7 @@ const UNIT: &str = "lockkeeper-old-kernels.service";
 
 /// Remembers the running kernel where none is remembered: the one before the next. A removal that was cut off
 /// is gone on with.
-pub async fn meet(layout: &Layout, bus: &Connection) {
+pub(crate) async fn meet(layout: &Layout, bus: &Connection) {
     let met = match Kernels::load(layout) {
         Ok(None) => Kernels::first(&running_release()).store(layout),
         Ok(Some(known)) if known.is_cut_off() => return begin(bus).await,
@@ -92,7 +87,7 @@ pub fn confirm(layout: &Layout) -> Result<bool, PackageError> {
 }
 
 async fn begin(bus: &Connection) {
-    let begun = match own_unit::own_program() {
+    let begun = match own_program() {
         Ok(program) => {
             transient::start(bus, UNIT, "Remove old kernels", &program, &[VERB]).await.map(|_| ())
         }

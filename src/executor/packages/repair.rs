@@ -2,17 +2,15 @@
 
 use std::{path::Path, time::Duration};
 
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::package_manager;
+use lockkeeper_systemd::transient::{self, TransientError, UnitState};
 use zbus::Connection;
 
 use super::{
     old_kernels,
     run::{self, RunError},
     unfinished,
-};
-use crate::adapters::{
-    layout::Layout,
-    package_manager,
-    systemd::transient::{self, TransientError, UnitState},
 };
 
 /// The word the unit's main process is started with.

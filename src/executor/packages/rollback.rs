@@ -3,24 +3,22 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use lockkeeper_api::{
+    error::Error,
+    executor::{UndoAnswer, UndoReport},
+    rollback::{Change, RollbackPreview},
+};
+use lockkeeper_core::{
+    error::chain,
+    packages::plan::{PackageChange, Plan},
+};
+use lockkeeper_host::{clock, layout::Layout};
+use lockkeeper_packages::{
+    Leftovers, PackageError, PackageManager, faulty, package_manager, plans,
+};
 
 use super::{run::Run, undo};
-use crate::{
-    adapters::{
-        clock,
-        layout::Layout,
-        package_manager,
-        packages::{Leftovers, PackageError, PackageManager, faulty, plans},
-    },
-    core::packages::plan::{PackageChange, Plan},
-    dbus::{
-        error::Error,
-        executor::{UndoAnswer, UndoReport},
-        rollback::{Change, RollbackPreview},
-    },
-    executor::{answer::packages, context::Context},
-    observe::logging::chain,
-};
+use crate::{answer::packages, context::Context};
 
 /// The first version whose agent can resume a requested rollback. An older one would install the plan again.
 const FIRST_VERSION: &str = "0.2.0";
@@ -93,7 +91,7 @@ fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, Packag
 
 /// Why the lockkeeper that the rollback would install could not finish the cycle.
 fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
-    let is_own = |package: &&PackageChange| package.name == env!("CARGO_PKG_NAME");
+    let is_own = |package: &&PackageChange| package.name == "lockkeeper";
     let earlier = plan.packages.iter().find(is_own)?.from.as_ref()?;
     manager.is_newer(FIRST_VERSION, earlier).then(|| {
         format!(

@@ -2,23 +2,17 @@
 
 use std::{path::Path, time::Duration};
 
+use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{
+    PackageError, package_manager,
+    plans::{self, Outcome, Way},
+};
+use lockkeeper_systemd::transient::{self, Started, TransientError, UnitState};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use zbus::Connection;
 
 use super::unfinished;
-use crate::{
-    adapters::{
-        layout::Layout,
-        package_manager,
-        packages::{
-            PackageError,
-            plans::{self, Outcome, Way},
-        },
-        systemd::transient::{self, Started, TransientError, UnitState},
-    },
-    core::packages::plan::PlanId,
-    observe::logging::chain,
-};
 
 /// A transaction is started at most this often before it counts as failed.
 const ATTEMPTS: u32 = 2;
@@ -49,20 +43,9 @@ pub enum RunError {
     Signals(#[source] std::io::Error),
 }
 
-impl Way {
-    /// The word the unit's main process is started with.
-    #[must_use]
-    pub fn verb(self) -> &'static str {
-        match self {
-            Self::There => "run-apply",
-            Self::Back => "run-undo",
-        }
-    }
-}
-
 /// The name of a transaction's unit: whoever starts it a second time meets it.
 #[must_use]
-pub fn unit_name(id: &PlanId, way: Way) -> String {
+pub(crate) fn unit_name(id: &PlanId, way: Way) -> String {
     let word = match way {
         Way::There => "apply",
         Way::Back => "undo",
@@ -92,7 +75,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// When it cannot be started or followed; it may be running.
-    pub async fn to_its_end(&self) -> Result<Outcome, RunError> {
+    pub(crate) async fn to_its_end(&self) -> Result<Outcome, RunError> {
         let (layout, id) = (self.layout, self.id);
         let unit = unit_name(id, self.way);
         let attached = transient::state(self.bus, &unit).await? == UnitState::Running;

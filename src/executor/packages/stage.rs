@@ -1,14 +1,9 @@
 //! `Stage`: everything a plan needs, on this disk, verified.
 
-use crate::{
-    adapters::{
-        layout::Layout,
-        package_manager,
-        packages::{self, PackageError, plans},
-    },
-    config::settings::{Snapshot, WithoutWayBack},
-    core::packages::plan::PlanId,
-};
+use lockkeeper_config::settings::{Snapshot, WithoutWayBack};
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::{self as packages, PackageError, package_manager, plans};
 
 /// Downloads, verifies and publishes the stage of a plan, and secures the rollback of it.
 /// Idempotent.
@@ -33,7 +28,7 @@ pub async fn arrange(layout: &Layout, id: &PlanId, choice: Snapshot) -> Result<(
 }
 
 /// Frees the disk space that a cancelled staging has taken. A complete stage is kept.
-pub fn discard_partial(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+pub(crate) fn discard_partial(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     if plans::is_staged(layout, id) || plans::is_needed(layout, id) {
         return Ok(());
     }

@@ -1,31 +1,30 @@
 //! `Undo`: the rollback of a plan that failed.
 
+use lockkeeper_api::{
+    error::Error,
+    executor::{UndoAnswer, UndoReport},
+};
+use lockkeeper_core::error::chain;
+use lockkeeper_images::image_plan::ImagePlan;
+use lockkeeper_packages::plans::{self, Outcome, Way};
+
 use super::run::{Run, RunError};
 use crate::{
-    adapters::packages::plans::{self, Outcome, Way},
-    dbus::{
-        error::Error,
-        executor::{UndoAnswer, UndoReport},
-    },
-    executor::{
-        answer::{done, packages},
-        channel,
-        container_images::recreate,
-        context::Context,
-        images::image_plan::ImagePlan,
-        reboot::stale,
-        workloads::failed_units,
-    },
-    observe::logging::chain,
+    answer::{done, packages},
+    channel,
+    container_images::recreate,
+    context::Context,
+    reboot::stale,
+    workloads::failed_units,
 };
 
-impl From<Outcome> for UndoReport {
-    fn from(outcome: Outcome) -> Self {
-        match outcome {
-            Outcome::Complete => Self::Undone,
-            Outcome::Refused { reason } => Self::Impossible { reason },
-            Outcome::Failed { reason } => Self::Failed { reason },
-        }
+/// What the agent is told of a rollback.
+#[must_use]
+pub fn undo_report(outcome: Outcome) -> UndoReport {
+    match outcome {
+        Outcome::Complete => UndoReport::Undone,
+        Outcome::Refused { reason } => UndoReport::Impossible { reason },
+        Outcome::Failed { reason } => UndoReport::Failed { reason },
     }
 }
 
@@ -85,5 +84,5 @@ pub async fn undo(run: &Run<'_>) -> Result<UndoReport, RunError> {
         return Ok(UndoReport::Impossible { reason: chain(&error) });
     }
     Run { way: Way::There, ..*run }.rests().await?;
-    Ok(run.to_its_end().await?.into())
+    Ok(undo_report(run.to_its_end().await?))
 }

@@ -3,24 +3,17 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use lockkeeper_core::{digest::hex, error::chain, packages::unfinished::Unfinished, time::BootId};
+use lockkeeper_host::{clock, layout::Layout, state_file};
+use lockkeeper_packages::{
+    Condition,
+    condition::{Broken, Changed},
+    package_manager,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{
-    adapters::{
-        clock,
-        layout::Layout,
-        package_manager,
-        packages::{
-            Condition,
-            condition::{Broken, Changed},
-        },
-        state_file,
-    },
-    core::{digest::hex, packages::unfinished::Unfinished, time::BootId},
-    executor::{context::Context, error::WorkloadError, reboot::evidence},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, reboot::evidence};
 
 const SCHEMA: u32 = 1;
 /// Whoever has changed packages may go on: nothing that only a package asks for comes within so many seconds.
@@ -72,7 +65,7 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
 ///
 /// # Errors
 /// When it cannot be determined.
-pub async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
+pub(crate) async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
     let condition = package_manager::condition(&context.layout).await?;
     Ok(begun(context, condition).await?.against_reboot())
 }
@@ -132,7 +125,7 @@ fn by_others(layout: &Layout, changed: &Changed) -> Option<u64> {
 }
 
 /// A transaction of ours has ended: what it has changed nobody has to wait for.
-pub async fn note_own(layout: &Layout) {
+pub(crate) async fn note_own(layout: &Layout) {
     let noted = match package_manager::condition(layout).await {
         Ok(Condition { changed: Some(Changed { mark, .. }), .. }) => {
             state_file::write(&own(layout), &Own { schema: SCHEMA, mark })

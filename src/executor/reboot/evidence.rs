@@ -1,14 +1,10 @@
 //! `RebootEvidence`: does what is installed wait for a reboot, or another root?
 
-use crate::{
-    adapters::{forgets, layout::Layout, packages::snapshot},
-    core::workloads::health::Evidence,
-    executor::images::image_plan,
-    observe::logging::chain,
-};
-
-use crate::adapters::package_manager;
-pub use crate::core::workloads::health::combine;
+pub use lockkeeper_core::workloads::health::combine;
+use lockkeeper_core::{error::chain, workloads::health::Evidence};
+use lockkeeper_host::{forgets, layout::Layout};
+use lockkeeper_images::image_plan;
+use lockkeeper_packages::{package_manager, snapshot};
 
 /// Asks the system's package manager, and compares the root that is mounted, and the system that runs,
 /// with those that the next boot starts.
@@ -26,7 +22,7 @@ pub async fn reboot_evidence(layout: &Layout) -> Evidence {
 
 /// Does the next boot leave what is installed, for the root or the system from before? How whole these
 /// packages are says nothing of it then.
-pub async fn leaves_packages(layout: &Layout) -> bool {
+pub(crate) async fn leaves_packages(layout: &Layout) -> bool {
     let leaves = |evidence| matches!(evidence, Evidence::Yes { .. });
     leaves(image_plan::evidence(layout)) || leaves(root(layout).await)
 }

@@ -1,21 +1,20 @@
 //! Reboots by kexec: what would be started, and how it went the last time. A kernel that was started so
 //! and did not come up is not started so again, so that is written down before the request.
 
+use lockkeeper_boot::{
+    boot_loader::{self, Start},
+    kexec,
+};
+use lockkeeper_core::{
+    error::chain,
+    reboot::kexec::{Note, SCHEMA},
+    time::BootId,
+};
+use lockkeeper_host::{boot, state_file};
+use lockkeeper_systemd::login::Rebooting;
 use tracing::{info, warn};
 
-use crate::{
-    adapters::{
-        boot_loader::{self, Start},
-        kexec, state_file,
-        systemd::{boot, login::Rebooting},
-    },
-    core::{
-        reboot::kexec::{Note, SCHEMA},
-        time::BootId,
-    },
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// The note and the boot that it was read in. What has become of a request is told by the boot after it.
 fn noted(context: &Context) -> Result<(Note, BootId), WorkloadError> {

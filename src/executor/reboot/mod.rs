@@ -1,7 +1,7 @@
 //! Finding out whether a reboot is needed, and making it.
 
 pub mod evidence;
-pub mod kexec;
-pub mod request;
-pub mod soft;
+pub(crate) mod kexec;
+pub(crate) mod request;
+pub(crate) mod soft;
 pub mod stale;

@@ -1,18 +1,14 @@
 //! `Reboot`: once per boot, and only with nobody against it.
 
+use lockkeeper_api::executor::RebootReport;
+use lockkeeper_boot::kexec::takes_all_reboots;
+use lockkeeper_core::{error::chain, reboot::reboot_kind::Way};
+use lockkeeper_images::image_plan;
+use lockkeeper_systemd::login::Rebooting;
 use tracing::{info, warn};
 
 use super::{kexec, soft};
-use crate::{
-    adapters::{kexec::takes_all_reboots, systemd::login::Rebooting},
-    core::reboot::reboot_kind::Way,
-    dbus::executor::RebootReport,
-    executor::{
-        context::Context, error::WorkloadError, images::image_plan, packages::unfinished,
-        workloads::record,
-    },
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, packages::unfinished, workloads::record};
 
 /// Asks logind to reboot, if `boot_id` is still the running boot: a request that was delayed, or
 /// given twice, never reboots the next boot. By a short way where that is allowed and enough; `by_hand`:

@@ -1,25 +1,26 @@
 //! Which way a reboot takes, and what the last soft-reboot has answered. `/run` outlives it, and with it
 //! Debian's flag that asks for a reboot, so what it was made for is written down.
 
+use lockkeeper_boot::{boot_files, boot_loader::Start};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    cycle::verdict::Verdict,
+    error::chain,
+    reboot::{
+        reason::Reason,
+        reboot_kind::{self, Fast, Known, Way},
+        stale::Report,
+    },
+    time::BootId,
+    workloads::health::Evidence,
+};
+use lockkeeper_host::{boot, state_file};
+use lockkeeper_images::{image_plan, storage as image_slots};
+use lockkeeper_packages::apt::flag;
 use serde::{Deserialize, Serialize};
 
 use super::{evidence, kexec, stale};
-use crate::{
-    adapters::{apt::flag, boot_files, boot_loader::Start, image_slots, state_file, systemd::boot},
-    config,
-    core::{
-        cycle::verdict::Verdict,
-        reboot::{
-            reason::Reason,
-            reboot_kind::{self, Fast, Known, Way},
-            stale::Report,
-        },
-        time::BootId,
-        workloads::health::Evidence,
-    },
-    executor::{context::Context, error::WorkloadError, images::image_plan},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError};
 
 const SCHEMA: u32 = 1;
 
@@ -104,7 +105,7 @@ pub async fn way(context: &Context, by_hand: bool) -> Option<(Way, Seen)> {
 }
 
 /// What people should know of the reboot that is asked for, where there is a choice.
-pub async fn outlook(
+pub(crate) async fn outlook(
     context: &Context,
     packages: &Evidence,
     stale: &Result<Report, WorkloadError>,
@@ -198,7 +199,7 @@ pub async fn note(context: &Context, seen: Seen) -> Result<Option<Note>, Workloa
 }
 
 /// It was refused, so nothing was asked for: what an earlier one has answered still counts.
-pub fn take_back(context: &Context, before: Option<&Note>) -> Result<(), WorkloadError> {
+pub(crate) fn take_back(context: &Context, before: Option<&Note>) -> Result<(), WorkloadError> {
     match before {
         Some(note) => state_file::write(&context.soft_reboot, note)?,
         None => state_file::remove(&context.soft_reboot)?,

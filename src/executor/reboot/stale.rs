@@ -2,22 +2,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lockkeeper_core::{
+    error::chain,
+    packages::plan::PlanId,
+    reboot::stale::{AGENT, Facts, Fate, MANAGER, Report, Rules},
+    workloads::health::Evidence,
+};
+use lockkeeper_packages::plans::{self, Way};
+use lockkeeper_stale::{self as stale, restarted};
+use lockkeeper_systemd::jobs::Started;
 use tracing::{info, warn};
 
-use crate::{
-    adapters::{
-        packages::plans::{self, Way},
-        stale::{self, restarted},
-        systemd::jobs::Started,
-    },
-    core::{
-        packages::plan::PlanId,
-        reboot::stale::{AGENT, Facts, Fate, MANAGER, Report, Rules},
-        workloads::health::Evidence,
-    },
-    executor::{context::Context, error::WorkloadError, workloads::record_file},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, workloads::record_file};
 
 /// How long all services together may take to restart.
 const RESTARTING: Duration = Duration::from_secs(300);
@@ -110,8 +106,9 @@ pub fn forget(context: &Context) -> Result<(), WorkloadError> {
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::reboot::stale::StaleUnit;
+
     use super::*;
-    use crate::core::reboot::stale::StaleUnit;
 
     fn found(fate: Fate, hidden: usize) -> Report {
         let unit = StaleUnit {

@@ -10,18 +10,16 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_config::settings::{Resurrected, Workloads};
+use lockkeeper_core::error::chain;
+use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 
 use super::{
     order::{Answer, Order, Task},
     outlook, record, restore, verify,
 };
-use crate::{
-    adapters::systemd::Systemd,
-    config::settings::{Resurrected, Workloads},
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// No order is longer.
 const LONGEST: u64 = 8 << 20;

@@ -6,15 +6,16 @@
 
 use std::time::Duration;
 
-use crate::{
-    adapters::systemd::{SystemdError, jobs::Started},
-    core::workloads::{
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         check::{Answer, Finding},
         record::Unit,
     },
-    executor::context::Context,
-    observe::logging::chain,
 };
+use lockkeeper_systemd::{SystemdError, jobs::Started};
+
+use crate::context::Context;
 
 const TARGET: &str = "boot-complete.target";
 /// Ours, by which the target waits for this very verdict.

@@ -3,22 +3,23 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, timeout_at};
-use tracing::{info, warn};
-
-use super::{neighbours::start_in_place, seen::Seen};
-use crate::{
-    adapters::{clock, containers::ContainerError},
-    core::workloads::{
+use lockkeeper_containers::ContainerError;
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         container::Until,
         order::Order,
         record::{Health, Record, RecordedContainer},
         restore_policy::Restore,
         workload_state::WorkloadState,
     },
-    executor::context::Context,
-    observe::logging::chain,
 };
+use lockkeeper_host::clock;
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{info, warn};
+
+use super::{neighbours::start_in_place, seen::Seen};
+use crate::context::Context;
 
 /// So many are started at once: an engine that is at it by itself starts all at once.
 const LANES: usize = 12;

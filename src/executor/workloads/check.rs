@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{
-    config::probes::Probe,
-    core::workloads::check::{Answer, Finding},
-};
+use lockkeeper_config::probes::Probe;
+use lockkeeper_core::workloads::check::{Answer, Finding};
 
 /// One check to be made.
 pub(crate) enum Check {

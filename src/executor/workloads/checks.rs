@@ -4,29 +4,26 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::future::join_all;
+use lockkeeper_config::{
+    self as config,
+    probes::{Probe, Target},
+    settings::{BootComplete, Settings},
+};
+use lockkeeper_core::{
+    error::chain,
+    workloads::check::{self, Answer, Finding},
+};
+use lockkeeper_host::trust;
+use lockkeeper_systemd::scripts::{self, End, Found, Order};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::{debug, warn};
 
 use super::{
     boot_complete,
     check::{Check, Program, program_check, unable},
-    foreign_checks,
+    foreign_checks, network_probe,
 };
-use crate::{
-    adapters::{
-        command::has_network,
-        probe::{self, ProbeError},
-        scripts::{self, End, Ended, Found, Order},
-    },
-    config::{
-        self,
-        probes::{Probe, Target},
-        settings::{BootComplete, Settings},
-    },
-    core::workloads::check::{self, Answer, Finding},
-    executor::{context::Context, own_unit::OwnUnit},
-    observe::logging::chain,
-};
+use crate::context::Context;
 
 /// Runs at once.
 const AT_ONCE: usize = 4;
@@ -35,13 +32,6 @@ const TOGETHER: Duration = Duration::from_secs(300);
 
 /// Somebody waits for an outlook.
 const FORESEEN: Duration = Duration::from_secs(15);
-
-/// The word our own program is started with to make one probe over the network.
-pub const ASK: &str = "ask";
-/// The exit status of that process if it could not run the probe. Status 1 means that the probe failed.
-pub const PROBE_NOT_RUN: u8 = 3;
-/// Beyond a probe's own limit, for a process to begin and end.
-const STARTING: Duration = Duration::from_secs(5);
 
 /// What all checks say now. One look at a time: each program has one unit.
 pub(crate) async fn look(context: &Context) -> Vec<Finding> {
@@ -147,63 +137,12 @@ async fn run(context: &Context, program: &Program, left: Duration) -> Answer {
 
 async fn ask(context: &Context, name: &str, probe: &Probe, left: Duration) -> Answer {
     let limit = left.min(probe.timeout);
-    let result = match &probe.target {
-        Target::Command(argv) => return command(context, name, probe, argv, limit).await,
-        _ if !has_network() => ask_apart(context, &probe.name, limit).await,
-        target => ask_here(target, limit).await,
-    };
-    match result {
-        Ok(()) => Answer::Good,
-        Err(ProbeError::Failed(why)) => Answer::Bad(format!("{name}: {why}")),
-        // Not `Bad`: it would be excused for having failed before the update, and guard nothing.
-        Err(ProbeError::NotRun(why)) => Answer::Unable(format!("{name} cannot be made: {why}")),
-    }
-}
-
-/// Runs a network probe in this process.
-async fn ask_here(target: &Target, limit: Duration) -> Result<(), ProbeError> {
-    match target {
-        Target::Http { url, status, ca_file } => {
-            probe::http(url, ca_file.as_deref(), status, limit).await
+    match &probe.target {
+        Target::Command(argv) => command(context, name, probe, argv, limit).await,
+        Target::Http { .. } | Target::Tcp(_) => {
+            network_probe::run(context, name, &probe.name, limit).await
         }
-        Target::Tcp(address) => probe::tcp(address, limit).await,
-        Target::Command(_) => Err(ProbeError::NotRun("it is not a network probe".to_owned())),
     }
-}
-
-/// Runs a network probe through [`ask_one`], in an unprivileged process.
-async fn ask_apart(context: &Context, probe: &str, limit: Duration) -> Result<(), ProbeError> {
-    let unit = OwnUnit {
-        unit: &format!("lockkeeper-ask-{probe}.service"),
-        description: "lockkeeper: a probe over the network",
-        arguments: &[ASK, probe],
-        limit: limit + STARTING,
-    };
-    let ended = unit.run(context.systemd.bus(), None).await;
-    probe_result(&ended.map_err(|error| ProbeError::NotRun(chain(&error)))?)
-}
-
-fn probe_result(ended: &Ended) -> Result<(), ProbeError> {
-    let output = ended.said.trim().to_owned();
-    match ended.end {
-        End::Well => Ok(()),
-        End::Status(1) => Err(ProbeError::Failed(output)),
-        End::Status(status) if status == i32::from(PROBE_NOT_RUN) => {
-            Err(ProbeError::NotRun(output))
-        }
-        // All probes together have a limit, too.
-        End::Late(_) => Err(ProbeError::Failed("no answer in time".to_owned())),
-        _ => Err(ProbeError::NotRun(ended.complaint().unwrap_or_default())),
-    }
-}
-
-/// Runs one probe of the configuration below `root`: the whole work of a process started with [`ASK`].
-pub async fn ask_one(root: &Path, name: &str) -> Result<(), ProbeError> {
-    let loaded = config::load(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
-    let probe = loaded.settings.probes.into_iter().find(|probe| probe.name == name);
-    let Probe { target, timeout, .. } =
-        probe.ok_or_else(|| ProbeError::NotRun("it is not configured any more".to_owned()))?;
-    ask_here(&target, timeout).await
 }
 
 async fn command(
@@ -214,7 +153,7 @@ async fn command(
     limit: Duration,
 ) -> Answer {
     let program = argv.first().map_or("", String::as_str);
-    let path = match scripts::trusted(&context.config, Path::new(program)) {
+    let path = match trust::trusted(&context.config, Path::new(program)) {
         Ok(path) => path.to_string_lossy().into_owned(),
         Err(why) => return Answer::Unable(format!("{name} cannot be run: {why}")),
     };
@@ -222,21 +161,4 @@ async fn command(
     let unit = format!("lockkeeper-probe-{}.service", probe.name);
     let program = Program { name: name.to_owned(), required: true, unit, argv, limit };
     run(context, &program, limit).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_probe_that_was_cut_off_has_failed_and_one_that_never_ran_has_said_nothing() {
-        let result = |end, said: &str| probe_result(&Ended { end, said: said.to_owned() });
-        let failed = |why: &str| Err(ProbeError::Failed(why.to_owned()));
-        assert_eq!(result(End::Well, ""), Ok(()));
-        assert_eq!(result(End::Status(1), "status 500\n"), failed("status 500"));
-        assert_eq!(result(End::Late(Duration::from_secs(9)), ""), failed("no answer in time"));
-        for end in [End::Unstarted, End::Status(203), End::Status(PROBE_NOT_RUN.into())] {
-            assert!(matches!(result(end, ""), Err(ProbeError::NotRun(_))));
-        }
-    }
 }

@@ -2,19 +2,20 @@
 //! its work, or it had failed before.
 
 use jiff::Timestamp;
-use tracing::{info, warn};
-
-use super::seen::Seen;
-use crate::{
-    adapters::{clock, containers, state_file},
-    core::workloads::{
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         ends::{self, End, failed_before},
         record::{Engine, Record, SCHEMA},
         restore_policy::Restore,
     },
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
 };
+use lockkeeper_host::{clock, state_file};
+use tracing::{info, warn};
+
+use super::seen::Seen;
+use crate::{context::Context, error::WorkloadError};
 
 /// Adds that to what was seen.
 pub(crate) async fn explain(

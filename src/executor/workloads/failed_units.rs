@@ -3,13 +3,11 @@
 
 use std::time::Duration;
 
+use lockkeeper_core::workloads::{record::Record, workload_state::Observed};
 use tracing::info;
 
 use super::{look::look_closely, record_file};
-use crate::{
-    core::workloads::{record::Record, workload_state::Observed},
-    executor::{context::Context, error::WorkloadError},
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// How long services may take to start here. `Verify` waits for slower ones.
 const START_TIMEOUT: Duration = Duration::from_secs(20);

@@ -9,8 +9,10 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_host::trust;
+use lockkeeper_systemd::scripts;
+
 use super::check::{Check, cannot_run, program_check};
-use crate::adapters::scripts;
 
 const GREENBOOT: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
 const HEALTH_CHECKER: [&str; 3] =
@@ -22,7 +24,7 @@ const GREENBOOT_CONFIG: &str = "etc/greenboot/greenboot.conf";
 pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
     let mut checks = Vec::new();
     // One that others may write switches nothing off.
-    let config = scripts::trusted_file(root, Path::new(GREENBOOT_CONFIG));
+    let config = trust::trusted_file(root, Path::new(GREENBOOT_CONFIG));
     let config = config.ok().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let disabled = disabled_in(&config);
     for folder in GREENBOOT {
@@ -37,7 +39,7 @@ pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
                     let names = names.into_iter().filter(|name| !disabled.contains(&name.as_str()));
                     checks.extend(names.map(|name| {
                         let path = folder.join(name);
-                        let program = scripts::trusted_file(root, &path);
+                        let program = trust::trusted_file(root, &path);
                         let argv =
                             program.map(|program| vec!["/bin/bash".to_owned(), text(&program)]);
                         check(&path, required, argv, limit)

@@ -1,16 +1,16 @@
 //! Containers that a power cut has left behind, and whose names keep their units from starting.
 
-use tracing::{info, warn};
-
-use crate::{
-    adapters::containers::{self, ContainerError},
-    core::workloads::{
+use lockkeeper_containers::{self as containers, ContainerError};
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         record::{Record, Unit},
         wrapped::{self, Named},
     },
-    executor::context::Context,
-    observe::logging::chain,
 };
+use tracing::{info, warn};
+
+use crate::context::Context;
 
 /// Removes what holds the name of a container that `unit` runs, if it is certain that nothing is lost
 /// with it; whether something was removed.

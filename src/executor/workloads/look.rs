@@ -2,21 +2,21 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{ends, seen::Seen};
-use crate::{
-    adapters::{clock, containers},
-    core::{
-        glob::any_matches,
-        workloads::{
-            nameless,
-            record::{Record, RecordedContainer, Units},
-            successor::succeeded,
-            workload_state::Observed,
-        },
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    error::chain,
+    glob::any_matches,
+    workloads::{
+        nameless,
+        record::{Record, RecordedContainer, Units},
+        successor::succeeded,
+        workload_state::Observed,
     },
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
 };
+use lockkeeper_host::clock;
+
+use super::{ends, seen::Seen};
+use crate::{context::Context, error::WorkloadError};
 
 /// Looks at what `record` names. An engine that does not answer is part of the picture, not an error.
 pub(crate) async fn look(context: &Context, record: &Record) -> Result<Seen, WorkloadError> {

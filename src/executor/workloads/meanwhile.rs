@@ -3,15 +3,14 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _};
 
 use jiff::Timestamp;
-
-use crate::{
-    adapters::{containers, layout::Layout},
-    core::workloads::{
-        meanwhile::Meanwhile,
-        record::{Engine, Record},
-    },
-    executor::{context::Context, error::WorkloadError},
+use lockkeeper_containers as containers;
+use lockkeeper_core::workloads::{
+    meanwhile::Meanwhile,
+    record::{Engine, Record},
 };
+use lockkeeper_host::layout::Layout;
+
+use crate::{context::Context, error::WorkloadError};
 
 /// What every package manager writes when it has changed something: dpkg, and rpm in its two places.
 const PACKAGES: [&str; 3] =

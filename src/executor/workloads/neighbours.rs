@@ -3,16 +3,15 @@
 
 use std::time::Duration;
 
-use tracing::{info, warn};
-
-use crate::{
-    adapters::containers::{Client, ContainerError},
-    core::workloads::{
+use lockkeeper_containers::{Client, ContainerError};
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         record::{Record, RecordedContainer},
         restore_policy::Restore,
     },
-    observe::logging::chain,
 };
+use tracing::{info, warn};
 
 /// How long the other one may take to end.
 const ENDING: Duration = Duration::from_secs(30);

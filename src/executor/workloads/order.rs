@@ -1,10 +1,9 @@
 //! What a user's process is asked to do, and what it answers.
 
-use serde::{Deserialize, Serialize};
-
-use crate::core::workloads::{
+use lockkeeper_core::workloads::{
     cluster::Managers, outlook::Outlook, record::Record, rootless::Judgement,
 };
+use serde::{Deserialize, Serialize};
 
 /// What a user's process is to do.
 #[derive(Debug, Serialize, Deserialize)]

@@ -2,32 +2,29 @@
 
 use std::{path::Path, time::Duration};
 
-use super::{checks, users};
-use crate::{
-    adapters::{
-        clock,
-        containers::{self, Found},
-        systemd::{Systemd, boot},
+use lockkeeper_containers::{self as containers, Found};
+use lockkeeper_core::{
+    error::chain,
+    glob::any_matches,
+    workloads::{
+        boot::Boot,
+        outlook::Outlook,
+        record::{Container, Record},
+        risk,
     },
-    core::{
-        glob::any_matches,
-        workloads::{
-            boot::Boot,
-            outlook::Outlook,
-            record::{Container, Record},
-            risk,
-        },
-    },
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
 };
+use lockkeeper_host::{boot, clock};
+use lockkeeper_systemd::Systemd;
+
+use super::{checks, users};
+use crate::{context::Context, error::WorkloadError};
 
 /// A call to root's own service manager takes this long at most.
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// Looks as for a record, and writes nothing. What would keep a record from being taken is part of the
 /// answer.
-pub async fn outlook(context: &Context) -> Result<Outlook, WorkloadError> {
+pub(crate) async fn outlook(context: &Context) -> Result<Outlook, WorkloadError> {
     let mut outlook = foresee(context).await?;
     users::foresee(context, &mut outlook).await?;
     outlook.checks = checks::failing_now(context).await;

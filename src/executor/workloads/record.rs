@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
-use tracing::{info, warn};
-
-use super::{checks, meanwhile, users};
-use crate::{
-    adapters::{clock, containers, state_file},
-    core::workloads::{
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
         boot::Boot,
         check,
         record::{Record, SCHEMA},
         rootless::sentences,
     },
-    executor::{context::Context, error::WorkloadError, reboot::stale},
-    observe::logging::chain,
 };
+use lockkeeper_host::{clock, state_file};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::{checks, meanwhile, users};
+use crate::{context::Context, error::WorkloadError, reboot::stale};
 
 /// A second look, directly before a reboot, may take this long.
 const RENEWING: Duration = Duration::from_secs(30);

@@ -1,12 +1,10 @@
 //! The record on disk.
 
+use lockkeeper_core::workloads::record::{Engine, Record, SCHEMA};
+use lockkeeper_host::state_file;
 use tracing::info;
 
-use crate::{
-    adapters::state_file,
-    core::workloads::record::{Engine, Record, SCHEMA},
-    executor::{context::Context, error::WorkloadError},
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// The record, without what is to be ignored; `None` when there is none.
 pub(crate) fn load(context: &Context) -> Result<Option<Record>, WorkloadError> {

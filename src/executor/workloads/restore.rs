@@ -6,6 +6,15 @@ use std::{
 };
 
 use futures_util::future::join;
+use lockkeeper_core::workloads::{
+    record::{Record, RecordedContainer, RecordedUnit, Unit},
+    restore_policy::{LONGEST_HEALTH_TIMEOUT, Restore},
+    waves::{Wave, waves},
+    workload_state::{Observed, WorkloadState},
+    wrapped::is_made_up,
+};
+use lockkeeper_host::clock;
+use lockkeeper_systemd::jobs::Started;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -17,17 +26,7 @@ use super::{
     seen::Seen,
     users,
 };
-use crate::{
-    adapters::{clock, systemd::jobs::Started},
-    core::workloads::{
-        record::{Record, RecordedContainer, RecordedUnit, Unit},
-        restore_policy::{LONGEST_HEALTH_TIMEOUT, Restore},
-        waves::{Wave, waves},
-        workload_state::{Observed, WorkloadState},
-        wrapped::is_made_up,
-    },
-    executor::{context::Context, error::WorkloadError},
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// How often the node is looked at while others bring things back.
 const EVERY: Duration = Duration::from_millis(500);

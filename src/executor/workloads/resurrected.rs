@@ -1,14 +1,14 @@
 //! Containers that somebody had stopped, and their engine has started again.
 
+use lockkeeper_config::settings::Resurrected;
+use lockkeeper_containers::{self as containers, Client, ContainerError};
+use lockkeeper_core::{
+    error::chain,
+    workloads::record::{Engine, Record},
+};
 use tracing::{info, warn};
 
-use crate::{
-    adapters::containers::{self, Client, ContainerError},
-    config::settings::Resurrected,
-    core::workloads::record::{Engine, Record},
-    executor::context::Context,
-    observe::logging::chain,
-};
+use crate::context::Context;
 
 /// Reports each, and stops it where that is configured. What cannot be seen or stopped is logged: no
 /// node is worse for it than it would have been.

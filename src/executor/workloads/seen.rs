@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    adapters::containers::Client,
-    core::workloads::{record::Engine, workload_state::Observed},
-};
+use lockkeeper_containers::Client;
+use lockkeeper_core::workloads::{record::Engine, workload_state::Observed};
 
 /// The node as it is now, and a client of each engine that answers.
 pub(crate) struct Seen {

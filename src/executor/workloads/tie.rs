@@ -2,17 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_core::{error::chain, packages::plan::PlanId, workloads::tie};
+use lockkeeper_packages::{PackageError, package_manager, plans};
 use tracing::debug;
 
-use crate::{
-    adapters::{
-        package_manager,
-        packages::{PackageError, plans},
-    },
-    core::{packages::plan::PlanId, workloads::tie},
-    executor::context::Context,
-    observe::logging::chain,
-};
+use crate::context::Context;
 
 /// What was found last: packages are asked for their files once, and not at each look.
 #[derive(Debug, Default)]

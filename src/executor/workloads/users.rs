@@ -4,6 +4,22 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
+use lockkeeper_config::settings::Resurrected;
+use lockkeeper_core::{
+    error::chain,
+    glob::any_matches,
+    workloads::{
+        outlook::Outlook,
+        record::Record,
+        rootless::{Judgement, plain, sentences},
+    },
+};
+use lockkeeper_host::command::own_program;
+use lockkeeper_systemd::{
+    as_user::{self, Asked},
+    jobs::Started,
+    lingering::Lingering,
+};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, timeout},
@@ -11,23 +27,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use super::order::{Answer, Order, Task};
-use crate::{
-    adapters::{
-        as_user::{self, Asked},
-        systemd::{jobs::Started, lingering::Lingering},
-    },
-    config::settings::Resurrected,
-    core::{
-        glob::any_matches,
-        workloads::{
-            outlook::Outlook,
-            record::Record,
-            rootless::{Judgement, plain, sentences},
-        },
-    },
-    executor::{context::Context, error::WorkloadError, own_unit},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// So many are asked at once.
 const AT_ONCE: usize = 4;
@@ -349,7 +349,7 @@ async fn ask(
         managers: context.managers().await,
     };
     let order = serde_json::to_vec(&order).map_err(|error| chain(&error))?;
-    let program = own_unit::own_program().map_err(|error| chain(&error))?;
+    let program = own_program().map_err(|error| chain(&error))?;
     let unit = format!("lockkeeper-user-{}-{word}.service", user.uid);
     let asked = Asked { unit: &unit, program: &program, uid: user.uid, limit };
     let answer = as_user::ask(context.systemd.bus(), &asked, &order).await;

@@ -2,26 +2,25 @@
 
 use std::collections::BTreeSet;
 
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    cycle::reason,
+    glob::any_matches,
+    workloads::{
+        check,
+        health::{Awaited, HealthReport},
+        record::{Record, Unit, Units},
+        restore_policy::Restore,
+        rootless::Judgement,
+        work,
+        workload_state::{Containers, Observed, Restarts, restarted},
+    },
+};
+use lockkeeper_host::{accounts::Credentials, clock, node, processes};
 use tracing::warn;
 
 use super::{checks, look::look_closely, record_file, restore::down, users};
-use crate::{
-    adapters::{accounts::Credentials, clock, containers, node, processes},
-    core::{
-        cycle::reason,
-        glob::any_matches,
-        workloads::{
-            check,
-            health::{Awaited, HealthReport},
-            record::{Record, Unit, Units},
-            restore_policy::Restore,
-            rootless::Judgement,
-            work,
-            workload_state::{Containers, Observed, Restarts, restarted},
-        },
-    },
-    executor::{context::Context, error::WorkloadError},
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// The journal is read for this many failed units.
 const QUOTED_UNITS: usize = 5;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_core::fleet::select::{Selection, Sort};
 use url::form_urlencoded::{Serializer, parse};
-
-use crate::core::fleet::select::{Selection, Sort};
 
 const KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
 

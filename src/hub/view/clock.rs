@@ -1,8 +1,7 @@
 //! Times as the page shows them: in the hub's time zone.
 
 use jiff::{Timestamp, tz::TimeZone};
-
-use crate::core::{fleet::text, local_time};
+use lockkeeper_core::{fleet::text, local_time};
 
 /// The moment at which a page is made.
 pub(super) struct Clock {

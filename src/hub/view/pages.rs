@@ -3,13 +3,7 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
-
-use super::{
-    address::{Address, of_machine},
-    clock::Clock,
-    viewer::Seen,
-};
-use crate::core::{
+use lockkeeper_core::{
     fleet::{
         attention::{DAY, Kind, Trouble, troubles},
         forecast::{Forecast, forecast},
@@ -17,6 +11,12 @@ use crate::core::{
         text::{machines, span},
     },
     lock::history::Entry,
+};
+
+use super::{
+    address::{Address, of_machine},
+    clock::Clock,
+    viewer::Seen,
 };
 
 /// Machines on one page, and entries of each list above them.
@@ -153,7 +153,7 @@ pub(super) struct ErrorPage<'a> {
 
 /// The class that colours a verdict. Its word says the same without colour.
 fn tone(code: impl AsRef<str>) -> &'static str {
-    use crate::core::cycle::verdict::{Concern, Word};
+    use lockkeeper_core::cycle::verdict::{Concern, Word};
     match Word::ALL.iter().find(|word| word.code() == code.as_ref()) {
         Some(Word::UpToDate) => "good",
         Some(word) if word.concern() == Concern::None => "plain",

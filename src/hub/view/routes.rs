@@ -10,6 +10,9 @@ use hyper::{
     header::{ALLOW, AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE},
     http::request::Parts,
 };
+use lockkeeper_config as config;
+use lockkeeper_core::fleet::metrics;
+use lockkeeper_host::clock;
 
 use super::{
     address::Address,
@@ -17,20 +20,16 @@ use super::{
     pages::{ErrorPage, FleetPage, MachinePage},
     viewer::Viewer,
 };
-use crate::{adapters::clock, config, core::fleet::metrics, hub::secrets::Secrets};
+use crate::secrets::Secrets;
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Path, type and content.
 const FILES: [(&str, &str, &str); 3] = [
-    ("/style.css", "text/css; charset=utf-8", include_str!("../../../templates/style.css")),
-    (
-        "/refresh.js",
-        "text/javascript; charset=utf-8",
-        include_str!("../../../templates/refresh.js"),
-    ),
-    ("/icon.svg", "image/svg+xml", include_str!("../../../templates/icon.svg")),
+    ("/style.css", "text/css; charset=utf-8", include_str!("../templates/style.css")),
+    ("/refresh.js", "text/javascript; charset=utf-8", include_str!("../templates/refresh.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("../templates/icon.svg")),
 ];
 
 type Answer = Response<Full<Bytes>>;
@@ -38,7 +37,7 @@ type Answer = Response<Full<Bytes>>;
 type Refusal = (StatusCode, &'static str, String);
 
 /// Answers one request.
-pub(in crate::hub) async fn serve(viewer: &Viewer, secrets: &Secrets, request: Parts) -> Answer {
+pub(crate) async fn serve(viewer: &Viewer, secrets: &Secrets, request: Parts) -> Answer {
     if !secrets.admit_browser(request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes)) {
         let mut answer = answer(
             StatusCode::UNAUTHORIZED,

@@ -2,17 +2,12 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
+use lockkeeper_core::{fleet::overview::Fleet, lock::history::Entry};
+use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_notify as notify;
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
-};
-
-use crate::{
-    adapters::{
-        lock::{SlotStore, StoreError},
-        notify,
-    },
-    core::{fleet::overview::Fleet, lock::history::Entry},
 };
 
 /// A reading is shown for this long.

@@ -1,6 +1,6 @@
 //! Machines that write the same record.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     doctor,
     fleet::{
         duplicates::{names, with_earlier_writers},

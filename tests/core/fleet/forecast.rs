@@ -1,7 +1,7 @@
 //! The forecast follows the lock's rules.
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper::core::{
+use lockkeeper_core::{
     fleet::{
         describe::openings,
         forecast::{Basis, forecast},

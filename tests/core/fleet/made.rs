@@ -1,6 +1,6 @@
 //! Fleets for the tests.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     fleet::{
         overview::{Fleet, Machine},
         record::{NodeRecord, Pace, Report},

@@ -1,25 +1,23 @@
 //! Which messages are sent, and that names in them stay text.
 
 use jiff::{civil::time, tz::TimeZone};
-use lockkeeper::{
-    config::notify::WebhookFormat,
-    core::{
-        cycle::verdict::{Verdict, Word},
-        fleet::{
-            attention::DAY,
-            messages::{
-                digest::Rhythm,
-                mail::mail,
-                message::Message,
-                news::alarm,
-                outbox::{Outbox, Way, Wishes},
-                webhook,
-            },
-            overview::Fleet,
-            record::Cycle,
+use lockkeeper_config::notify::WebhookFormat;
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, Word},
+    fleet::{
+        attention::DAY,
+        messages::{
+            digest::Rhythm,
+            mail::mail,
+            message::Message,
+            news::alarm,
+            outbox::{Outbox, Way, Wishes},
+            webhook,
         },
-        migrate::unattended::translate,
+        overview::Fleet,
+        record::Cycle,
     },
+    migrate::unattended::translate,
 };
 use serde_json::Value;
 

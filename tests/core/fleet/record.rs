@@ -1,6 +1,6 @@
 //! What a machine publishes, and what needs a person.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         explain::explain,
         policy::Policy,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper::core::lock::semaphore::{Holder, Slots};
+use lockkeeper_core::lock::semaphore::{Holder, Slots};
 
 use super::{Change, Intent};
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         event::{Ask, Event},
         state::{Cause, Phase},
@@ -216,7 +216,7 @@ impl World {
         self.wall += i64::try_from(millis / 1000).unwrap();
         for n in 0..self.nodes.len() {
             let wakeup =
-                lockkeeper::core::cycle::step::next_wakeup(&self.nodes[n].agent.state, self.now(n));
+                lockkeeper_core::cycle::step::next_wakeup(&self.nodes[n].agent.state, self.now(n));
             self.machine(n).mono += millis;
             if wakeup <= self.now(n).mono {
                 self.tick(setup, n, 0)?;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         effect::Effect,
         event::Event,

@@ -1,6 +1,6 @@
 //! Effects: carried out, spoiled, answered.
 
-use lockkeeper::core::{
+use lockkeeper_core::{
     cycle::{
         blocker::{Blocker, Kind},
         effect::{Effect, EffectId},

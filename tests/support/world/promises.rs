@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper::core::cycle::{gate, invariants, state::Phase};
+use lockkeeper_core::cycle::{gate, invariants, state::Phase};
 
 use super::{Action, Outcomes, Setup, Violation, World, name, violation};
 

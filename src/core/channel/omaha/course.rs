@@ -160,7 +160,7 @@ pub fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{
+    use crate::{
         channel::omaha::event::{Code, Kind, Outcome},
         cycle::state::Cause,
     };

@@ -14,4 +14,4 @@ pub mod response;
 pub mod when;
 
 /// The version of the protocol.
-pub const PROTOCOL: &str = "3.0";
+pub(crate) const PROTOCOL: &str = "3.0";

@@ -3,7 +3,7 @@
 use semver::Version;
 
 use super::event::{Code, Kind, Outcome};
-use crate::core::cycle::state::{Cause, Ended, Job, Phase, State, SupplyTask};
+use crate::cycle::state::{Cause, Ended, Job, Phase, State, SupplyTask};
 
 /// What has come of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::core::{
+    use crate::{
         cycle::{
             effect::EffectId,
             state::{Staged, Undone},

@@ -148,7 +148,7 @@ fn board(arch: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::channel::omaha::news::News;
+    use crate::channel::omaha::news::News;
 
     const NODE: Node<'_> = Node {
         id: "00112233445566778899aabbccddeeff",

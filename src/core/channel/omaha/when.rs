@@ -6,7 +6,7 @@
 
 use jiff::Timestamp;
 
-use crate::core::window::{Opening, Schedule};
+use crate::window::{Opening, Schedule};
 
 /// When a node asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ mod tests {
     use jiff::{civil::date, tz::TimeZone};
 
     use super::*;
-    use crate::core::window::Freeze;
+    use crate::window::Freeze;
 
     #[test]
     fn a_server_is_asked_when_the_node_may_begin() {

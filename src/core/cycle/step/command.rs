@@ -1,7 +1,7 @@
 //! The cycle around an admin's command.
 
 use super::Machine;
-use crate::core::cycle::{
+use crate::cycle::{
     command::{Caller, Command, News},
     state::{Job, Phase},
 };

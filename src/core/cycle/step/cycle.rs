@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{BLOCKED_PAUSE, LONGEST_PAUSE, Machine, Outcome, Phase, Verdict, Word};
-use crate::core::{
+use crate::{
     cycle::{
         blocker::{self, Blocker},
         gate,
@@ -238,7 +238,7 @@ impl Machine<'_> {
     /// Gives an apply up, or a rollback, that power cuts have interrupted as often as it may be
     /// ordered. In the same boot one may still run: then the order only leads to its answer, and is
     /// not counted.
-    pub(in crate::core) fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         match self.state.phase.clone() {
             Phase::Applying { job, orders } if orders >= MAX_APPLY_ORDERS => {
                 self.fail(job, Cause::Apply, format!("interrupted {orders} times"));

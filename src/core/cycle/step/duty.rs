@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{Effect, Machine, Phase, Task};
-use crate::core::{
+use crate::{
     cycle::{
         gate,
         invariants::{MAX_APPLY_ORDERS, MAX_UNDO_ORDERS},

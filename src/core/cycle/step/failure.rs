@@ -2,7 +2,7 @@
 //! take the node as it is?
 
 use super::{Machine, failed};
-use crate::core::{
+use crate::{
     cycle::{
         gate, reason,
         state::{Accepted, Cause, Failure, Job, Phase},
@@ -115,7 +115,7 @@ fn health_reason(report: &HealthReport, conclusion: &str) -> String {
 }
 
 /// The same where a reboot has come in between.
-pub(in crate::core) fn interrupted(phase: Phase) -> Phase {
+pub(crate) fn interrupted(phase: Phase) -> Phase {
     match phase {
         Phase::Preflight { job: Job { cures: Some(failure), .. } }
         | Phase::Draining { job: Job { cures: Some(failure), .. } }

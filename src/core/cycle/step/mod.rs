@@ -21,7 +21,7 @@ use super::{
     state::{Ended, Failure, HoldOff, Job, Phase, Request, State, SupplyTask, Task},
     verdict::{Verdict, Word},
 };
-use crate::core::time::{Mono, Now, backoff};
+use crate::time::{Mono, Now, backoff};
 
 /// After a blocker was seen, the next look.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Is a reboot needed, may it be made now, and did the request for it arrive?
 
 use super::{BLOCKED_PAUSE, Machine, Outcome, Phase, Verdict, Word, cycle::MAX_TRIES};
-use crate::core::{
+use crate::{
     cycle::{
         gate,
         invariants::MAX_REBOOT_REQUESTS,

@@ -1,7 +1,7 @@
 //! The cycle for a rollback that an administrator has requested.
 
 use super::Machine;
-use crate::core::{
+use crate::{
     cycle::{
         rollback::RollbackRequest,
         state::{Cause, Job, Phase},

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{Effect, Machine, Outcome, SupplyTask};
-use crate::core::{
+use crate::{
     cycle::{
         event::Again,
         policy::Policy,

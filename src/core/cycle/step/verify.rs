@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Machine, Outcome, Phase, cycle::MAX_TRIES};
-use crate::core::{
+use crate::{
     cycle::state::{Cause, Job, Task},
     time::Mono,
     workloads::health::{Awaited, HealthReport},

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::core::fleet::{overview::Fleet, timeline::median};
+use crate::fleet::{overview::Fleet, timeline::median};
 
 /// Seconds, where no machine of the group has finished a cycle yet.
 const GUESS: u32 = 600;

@@ -1,6 +1,6 @@
 //! One group's lock, played forward. Times are Unix seconds.
 
-use crate::core::lock::semaphore::SlotsView;
+use crate::lock::semaphore::SlotsView;
 
 /// A time that only a person can bring about.
 pub(super) const NEVER: i64 = i64::MAX;

@@ -21,7 +21,7 @@ use self::{
 use super::{overview::Fleet, text};
 
 /// What every forecast says about itself.
-pub const RESTS_ON: &str = "This forecast rests on what is staged now, each machine's windows, freezes and spread, \
+pub(crate) const RESTS_ON: &str = "This forecast rests on what is staged now, each machine's windows, freezes and spread, \
     the groups' slots, queues and settle times, and how long earlier updates took. New updates, blockers and \
     failures will change it. Machines that become ready at the same moment may swap places.";
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::{
+use crate::{
     fleet::{overview::Fleet, record::ALWAYS},
     lock::semaphore::{MEMBERS_GROUP, MOST_GROUPS},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
 
 use super::message::Message;
-use crate::core::fleet::{
+use crate::fleet::{
     attention::{DAY, troubles},
     forecast::forecast,
     overview::Fleet,

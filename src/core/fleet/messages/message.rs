@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::fleet::text;
+use crate::fleet::text;
 
 /// A message has at most this many lines.
 const LINES: usize = 50;

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
-use crate::core::{
+use crate::{
     cycle::state::IN_SERVICE,
     fleet::{
         attention::{Kind, Trouble, troubles},
@@ -22,7 +22,7 @@ use crate::core::{
 /// What has been reported and is not over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Reported {
+pub(crate) struct Reported {
     /// Host names by node id.
     pub(super) missing: BTreeMap<String, String>,
     /// The start of each group's halt.

@@ -13,7 +13,7 @@ use super::{
     message::Message,
     news::Reported,
 };
-use crate::core::fleet::overview::Fleet;
+use crate::fleet::overview::Fleet;
 
 /// Newest schema of [`Outbox`] known here.
 pub const SCHEMA: u32 = 1;

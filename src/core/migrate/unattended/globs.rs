@@ -5,7 +5,7 @@ use regex_syntax::{
     hir::{Class, Hir, HirKind, Look, Repetition},
 };
 
-use crate::core::glob::matches;
+use crate::glob::matches;
 
 /// More names than this are no longer what somebody would write.
 const MOST: usize = 32;

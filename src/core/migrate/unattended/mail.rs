@@ -4,7 +4,7 @@ use super::{
     options::Options,
     translation::{Left, Translation, list, quoted},
 };
-use crate::core::fleet::messages::mail::is_address;
+use crate::fleet::messages::mail::is_address;
 
 const MAIL: &str = "Unattended-Upgrade::Mail";
 const REPORT: &str = "Unattended-Upgrade::MailReport";

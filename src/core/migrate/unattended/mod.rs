@@ -8,7 +8,7 @@ pub use self::{
     options::Options,
     translation::{Left, Setting, Translation},
 };
-use crate::core::doctor::Unattended;
+use crate::doctor::Unattended;
 
 mod globs;
 mod mail;

@@ -7,14 +7,14 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{candidate::Candidate, code::Code, objection::Objection};
-use crate::core::packages::plan::{PackageChange, Plan, PlanId};
+use crate::packages::plan::{PackageChange, Plan, PlanId};
 
 /// Newest format of [`Memory`] known here.
 pub const SCHEMA: u32 = 1;
 
 /// A version that could not be installed here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Faulty {
+pub(crate) struct Faulty {
     /// Package, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -143,7 +143,7 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::packages::plan::testing::plan;
+    use crate::packages::plan::testing::plan;
 
     fn candidate<'a>(name: &'a str, version: &'a str) -> Candidate<'a> {
         Candidate { name, arch: "all", version, is_new: false, releases: &[] }

@@ -11,7 +11,7 @@ pub use self::{
     origin::{Distribution, Origins, Pattern, Release},
 };
 use super::canary::Ripe;
-use crate::core::{channel::allowed::Allowed, glob::any_matches};
+use crate::{channel::allowed::Allowed, glob::any_matches};
 
 mod candidate;
 mod code;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::core::glob::matches;
+use crate::glob::matches;
 
 /// What a signed archive says of itself in its Release file, and where it is (`apt_preferences(5)`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Units that are not restarted whatever systemd says of them, by name.
 
 use super::fate::Fate;
-use crate::core::glob::matches;
+use crate::glob::matches;
 
 /// Guests' own services, which the names of hosts' would stand for as well: like any other.
 const GUEST: [&str; 4] = [

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::fate::Fate;
-use crate::core::{
+use crate::{
     cycle::verdict::{Verdict, Word},
     glob::any_matches,
     reboot::reason::Reason,

@@ -1,10 +1,9 @@
 //! The file that says which containers are being recreated.
 
-use crate::{
-    adapters::state_file,
-    core::container_images::recreate::{Journal, SCHEMA},
-    executor::{context::Context, error::WorkloadError},
-};
+use lockkeeper_core::container_images::recreate::{Journal, SCHEMA};
+use lockkeeper_host::state_file;
+
+use crate::{context::Context, error::WorkloadError};
 
 pub(crate) fn read(context: &Context) -> Result<Journal, WorkloadError> {
     Ok(state_file::read(&context.recreated, SCHEMA)?.unwrap_or_default())

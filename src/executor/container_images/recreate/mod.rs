@@ -7,25 +7,24 @@
 use tracing::{info, warn};
 
 pub(crate) use self::prospects::{Around, fates};
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    container_images::{
+        name::Tag,
+        pull::short,
+        recreate::{Change, Journal, Pulled, Remade, Step, in_order},
+    },
+    glob::any_matches,
+    workloads::record::Record,
+};
+
 use self::{
     journal::{read, write},
     prospects::prospects,
     take::Work,
 };
 use super::moving;
-use crate::{
-    adapters::containers,
-    core::{
-        container_images::{
-            name::Tag,
-            pull::short,
-            recreate::{Change, Journal, Pulled, Remade, Step, in_order},
-        },
-        glob::any_matches,
-        workloads::record::Record,
-    },
-    executor::{context::Context, error::WorkloadError, rules::Rules, workloads::record_file},
-};
+use crate::{context::Context, error::WorkloadError, rules::Rules, workloads::record_file};
 
 pub(crate) mod journal;
 mod prospects;
@@ -37,7 +36,7 @@ const WITH_IT: &str = "the update it was taken with has failed";
 /// After all is restored: takes what was pulled, once in each cycle, in the order that containers need each
 /// other. Answers with what was recreated. What is not healthy then is on the old image again, and
 /// [`verify`] says so.
-pub async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
+pub(crate) async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     // Only a cycle writes it, and there is one at a time.
     if read(context)?.cycle == Some(record.taken) {

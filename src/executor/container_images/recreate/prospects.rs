@@ -1,25 +1,21 @@
 //! Which containers of a name could be recreated, by whom, and why the others are not.
 
+use lockkeeper_containers::{Client, compose};
+use lockkeeper_core::{
+    container_images::{
+        beside::{bystander, holder},
+        pull::{Fate, Named, short},
+        recreate::{Maker, obstacle},
+    },
+    workloads::{
+        container::Engine,
+        record::{Record, RecordedContainer, Units},
+    },
+};
+use lockkeeper_systemd::SystemdError;
 use tokio::sync::OnceCell;
 
 use super::{Context, WorkloadError, journal::read};
-use crate::{
-    adapters::{
-        containers::{Client, compose},
-        systemd::SystemdError,
-    },
-    core::{
-        container_images::{
-            beside::{bystander, holder},
-            pull::{Fate, Named, short},
-            recreate::{Maker, obstacle},
-        },
-        workloads::{
-            container::Engine,
-            record::{Record, RecordedContainer, Units},
-        },
-    },
-};
 
 /// For each container that does not run the image `newest`: who recreates it, or why nobody does. The name
 /// must not move while something would take what it stands for at its next start without being looked at:
@@ -75,7 +71,7 @@ fn known<'a>(
 }
 
 /// Where containers of one engine are looked at, for all of its names.
-pub struct Around<'a> {
+pub(crate) struct Around<'a> {
     context: &'a Context,
     client: &'a Client,
     record: &'a Record,
@@ -140,7 +136,7 @@ async fn maker(
 }
 
 /// What is to become of each container that does not run the image `newest`.
-pub async fn fates(
+pub(crate) async fn fates(
     around: &Around<'_>,
     named: &Named,
     newest: &str,

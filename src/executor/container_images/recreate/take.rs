@@ -2,29 +2,25 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lockkeeper_containers::{self as containers, Client, ContainerError, compose};
+use lockkeeper_core::{
+    container_images::{
+        name::Tag,
+        pull::short,
+        recreate::{Change, Journal, Maker, Remade, Step},
+        rollback::{self, Next, Seen},
+    },
+    error::chain,
+    workloads::{
+        container::{Engine, Health},
+        record::{Container, Record},
+    },
+};
+use lockkeeper_systemd::SystemdError;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{Context, WorkloadError, journal::write, record_file};
-use crate::{
-    adapters::{
-        containers::{self, Client, ContainerError, compose},
-        systemd::SystemdError,
-    },
-    core::{
-        container_images::{
-            name::Tag,
-            pull::short,
-            recreate::{Change, Journal, Maker, Remade, Step},
-            rollback::{self, Next, Seen},
-        },
-        workloads::{
-            container::{Engine, Health},
-            record::{Container, Record},
-        },
-    },
-    observe::logging::chain,
-};
 
 /// The repository that keeps the old image of each name: without a name, a plain prune would take the rollback.
 const KEPT: &str = "localhost/lockkeeper/before";
@@ -378,7 +374,7 @@ async fn await_all(
 ) -> Result<Vec<String>, String> {
     let mut ids = Vec::new();
     for Remade { name, .. } in &change.containers {
-        let own = |c: &&crate::core::workloads::record::RecordedContainer| {
+        let own = |c: &&lockkeeper_core::workloads::record::RecordedContainer| {
             c.engine == change.engine && c.name == *name
         };
         let limit = record.containers.iter().find(own).and_then(|c| c.health_timeout_secs);

@@ -1,19 +1,18 @@
 //! What a hook is told: one JSON document on its standard input, and the least of it as variables for
 //! shells. docs/hooks.md describes both.
 
+use lockkeeper_api::{executor::Cycle, rollback::Change};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    cycle::{hook::Point, state::Cause},
+    error::chain,
+    packages::plan::PlanId,
+};
+use lockkeeper_host::{boot, node};
+use lockkeeper_packages::plans;
 use serde::Serialize;
 
-use crate::{
-    adapters::{node, packages::plans, systemd::boot},
-    config,
-    core::{
-        cycle::{hook::Point, state::Cause},
-        packages::plan::PlanId,
-    },
-    dbus::{executor::Cycle, rollback::Change},
-    executor::{context::Context, error::WorkloadError},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError};
 
 /// Format of the document.
 const SCHEMA: u32 = 1;
@@ -70,7 +69,7 @@ impl Document {
                     |Change { name, arch, from, to }| Some(Package { name, arch, from, to: to? });
                 return Change::reversing(&plan).into_iter().filter_map(installed).collect();
             }
-            let one = |p: crate::core::packages::plan::PackageChange| Package {
+            let one = |p: lockkeeper_core::packages::plan::PackageChange| Package {
                 name: p.name,
                 arch: p.arch,
                 from: p.from,

@@ -2,15 +2,11 @@
 
 use std::path::Path;
 
+use lockkeeper_api::executor::Cycle;
+use lockkeeper_core::error::chain;
+use lockkeeper_host::state_file::{self, StateFileError};
 use serde::{Deserialize, Serialize};
-
 use tracing::warn;
-
-use crate::{
-    adapters::state_file::{self, StateFileError},
-    dbus::executor::Cycle,
-    observe::logging::chain,
-};
 
 /// Format of the file.
 const SCHEMA: u32 = 1;
@@ -53,16 +49,16 @@ impl Mark {
     }
 
     /// A cycle begins to disturb the node.
-    pub fn of_a_drain() -> Self {
+    pub(crate) fn of_a_drain() -> Self {
         Self { drained: true, ..Self::default() }
     }
 
     /// What ran before is running again.
-    pub fn after_a_boot(self) -> Self {
+    pub(crate) fn after_a_boot(self) -> Self {
         Self { post_boot: true, ..self }
     }
 
-    pub fn owes_post_boot(&self) -> bool {
+    pub(crate) fn owes_post_boot(&self) -> bool {
         self.post_boot
     }
 
@@ -71,7 +67,7 @@ impl Mark {
         Self { post_boot: false, ..self }
     }
 
-    pub fn has_told(&self, cycle: &Cycle) -> bool {
+    pub(crate) fn has_told(&self, cycle: &Cycle) -> bool {
         self.told.as_deref() == Some(&*failure(cycle))
     }
 
@@ -129,7 +125,8 @@ mod tests {
 
     #[test]
     fn what_a_release_has_written_down_is_still_owed() {
-        let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released/cf58113");
+        let released =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/released/cf58113");
         let read = |phase: &str| {
             Mark::read(&Path::new(released).join("bad").join(phase).join("executor/hooks.json"))
         };

@@ -5,21 +5,18 @@
 
 use std::time::Duration;
 
+use lockkeeper_api::executor::{Cycle, HooksReport};
+use lockkeeper_config::{
+    self as config,
+    settings::{Hooks, Settings},
+};
+use lockkeeper_core::{cycle::hook::Point, error::chain};
+use lockkeeper_systemd::scripts::{self, Found, Order};
 use tokio::time::Instant;
 use tracing::{info, warn};
 use zbus::Connection;
 
-use crate::{
-    adapters::scripts::{self, Found, Order},
-    config::{
-        self,
-        settings::{Hooks, Settings},
-    },
-    core::cycle::hook::Point,
-    dbus::executor::{Cycle, HooksReport},
-    executor::{context::Context, error::WorkloadError, workloads::record},
-    observe::logging::chain,
-};
+use crate::{context::Context, error::WorkloadError, workloads::record};
 
 mod document;
 mod mark;
@@ -31,7 +28,7 @@ use mark::Mark;
 const AGAIN: Duration = Duration::from_secs(30);
 
 /// The last try of the hooks after a boot that did not succeed, as long as this process lives.
-pub type Tried = Option<(Instant, String)>;
+pub(crate) type Tried = Option<(Instant, String)>;
 
 /// Runs the hooks of a point, as far as they are due: what has been done for this cycle is done.
 ///

@@ -1,0 +1,23 @@
+//! Settings into the policy that the driver works with.
+
+use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
+use lockkeeper_core::cycle::policy::Policy;
+
+/// The part of the settings that decisions rest on.
+pub fn policy(settings: &Settings, node: &str, name: &str) -> Policy {
+    Policy {
+        act: settings.strategy != Strategy::Off,
+        schedule: settings.schedule.clone(),
+        check_first: settings.check.first,
+        check_interval: settings.check.interval,
+        check_spread: settings.check.spread,
+        reboot_timeout: settings.reboot.timeout,
+        verify_settle: settings.verify.settle,
+        verify_timeout: settings.verify.timeout,
+        choice: settings.choice(),
+        at_boot: settings.packages.apply == ApplyMode::Offline,
+        roll_back: settings.packages.on_failure == OnFailure::RollBack,
+        node: node.to_owned(),
+        name: name.to_owned(),
+    }
+}

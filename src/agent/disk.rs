@@ -1,0 +1,129 @@
+//! The agent's state on the disk, and what waits while the disk takes nothing.
+//!
+//! The state is durable before an effect is begun. Where it cannot be written, the agent goes on with what it
+//! has in memory, and begins nothing.
+
+use std::{path::PathBuf, time::Duration};
+
+use lockkeeper_core::{
+    cycle::{
+        effect::{Effect, EffectId},
+        state::{State, SupplyTask, Task},
+        verdict::{Verdict, Word},
+    },
+    error::chain,
+};
+use lockkeeper_host::{
+    mounts::mount_point,
+    state_file::{self, StateFileError},
+};
+use tracing::{info, warn};
+
+/// Between two tries to write it.
+pub(super) const RETRY: Duration = Duration::from_secs(5);
+
+/// The state's file.
+#[derive(Debug)]
+pub(super) struct Disk {
+    path: PathBuf,
+    problem: Option<Verdict>,
+    waiting: Vec<(EffectId, Effect)>,
+}
+
+impl Disk {
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, problem: None, waiting: Vec::new() }
+    }
+
+    /// Why nothing is begun, if that is so.
+    pub fn problem(&self) -> Option<&Verdict> {
+        self.problem.as_ref()
+    }
+
+    /// Writes a state, if it has to be.
+    pub fn keep(&mut self, state: &State, changed: bool) -> Result<(), StateFileError> {
+        if !changed && self.problem.is_none() && self.path.exists() {
+            return Ok(());
+        }
+        match state_file::write_in_place(&self.path, state) {
+            Ok(()) => {
+                if self.problem.take().is_some() {
+                    info!("the agent's state can be written again");
+                }
+                // For what else is written there: the lock of a machine on its own, say.
+                if let Some(folder) = self.path.parent() {
+                    state_file::reserve(folder);
+                }
+                Ok(())
+            }
+            Err(error) if error.is_full() => {
+                if self.problem.is_none() {
+                    let place = mount_point(&self.path);
+                    let text = format!(
+                        "nothing is begun on this machine, since {}: make room (df -h {})",
+                        chain(&error),
+                        place.display()
+                    );
+                    warn!("{text}");
+                    self.problem =
+                        Some(Verdict::new(Word::DiskFull, text).since(state.entered.wall));
+                }
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// What may be begun, now that these have been ordered. What waited and is not awaited any more is not.
+    pub fn ready(
+        &mut self,
+        state: &State,
+        ordered: Vec<(EffectId, Effect)>,
+    ) -> Vec<(EffectId, Effect)> {
+        if self.problem.is_some() {
+            self.waiting.extend(ordered);
+            return Vec::new();
+        }
+        let waited = std::mem::take(&mut self.waiting);
+        waited.into_iter().filter(|(id, _)| is_awaited(state, *id)).chain(ordered).collect()
+    }
+}
+
+fn is_awaited(state: &State, effect: EffectId) -> bool {
+    let by_cycle = matches!(&state.task, Task::Running { id, .. } if *id == effect);
+    by_cycle
+        || match &state.supply.task {
+            SupplyTask::Idle => false,
+            SupplyTask::Checking { id } | SupplyTask::Staging { id, .. } => *id == effect,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use lockkeeper_core::time::{BootId, Mono, Now};
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_begun_on_a_full_disk_and_what_is_still_awaited_is_begun_when_there_is_room() {
+        let now = Now { wall: Timestamp::UNIX_EPOCH, mono: Mono(0) };
+        let mut state = State::new("nonce".to_owned(), BootId("boot".to_owned()), now);
+        state.task = Task::Running { id: EffectId(2), tries: 0, since: None };
+        let dir = tempfile::tempdir().unwrap();
+        let mut disk = Disk::new(dir.path().join("state.json"));
+        // Each write to it says that there is no space left.
+        std::os::unix::fs::symlink("/dev/full", dir.path().join("state.json.spare")).unwrap();
+        disk.keep(&state, true).unwrap();
+        let why = disk.problem().unwrap().text.clone();
+        assert!(why.contains("No space left") && why.contains("make room"), "{why}");
+        let old = vec![(EffectId(1), Effect::Record)];
+        assert_eq!(disk.ready(&state, old), []);
+        assert_eq!(disk.ready(&state, vec![(EffectId(2), Effect::Release)]), []);
+
+        disk.keep(&state, false).unwrap();
+        assert_eq!(disk.problem(), None);
+        assert_eq!(disk.ready(&state, Vec::new()), [(EffectId(2), Effect::Release)]);
+        assert_eq!(disk.ready(&state, Vec::new()), []);
+    }
+}

@@ -1,0 +1,101 @@
+//! Makes this machine's record, and keeps the file for `node_exporter` in step with it.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use lockkeeper_config::settings::Settings;
+use lockkeeper_core::{
+    cycle::policy::Policy,
+    error::chain,
+    fleet::{
+        describe::{Source, describe},
+        metrics,
+        record::{NodeRecord, Pace},
+        timeline::{SCHEMA, Timeline},
+    },
+    time::Now,
+};
+use lockkeeper_host::{node, state_file};
+use tracing::debug;
+
+use super::snapshot::Snapshot;
+
+/// In the service's `RuntimeDirectory`, so it goes away with the agent instead of growing stale.
+const METRICS: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
+
+/// The name of the timeline in the state directory.
+pub(super) const TIMELINE_FILE: &str = "timeline.json";
+
+/// No failure here stops the agent.
+#[derive(Debug)]
+pub(super) struct Reporter {
+    file: PathBuf,
+    timeline: Timeline,
+    /// What the file of metrics holds.
+    metrics: String,
+}
+
+impl Reporter {
+    pub(super) fn new(state_dir: &Path) -> Self {
+        let file = state_dir.join(TIMELINE_FILE);
+        let timeline = state_file::read(&file, SCHEMA).ok().flatten().unwrap_or_default();
+        Self { file, timeline, metrics: String::new() }
+    }
+
+    pub(super) fn record(
+        &mut self,
+        snapshot: &Snapshot,
+        policy: &Policy,
+        settings: &Settings,
+        now: Now,
+    ) -> NodeRecord {
+        let timeline = self.timeline.after(&snapshot.state, policy, now.wall);
+        if timeline != self.timeline {
+            self.timeline = timeline;
+            if let Err(error) = state_file::write_in_place(&self.file, &self.timeline) {
+                debug!("{}", chain(&error));
+            }
+        }
+        let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+        let source = Source {
+            state: &snapshot.state,
+            policy,
+            explanation: &snapshot.explanation,
+            timeline: &self.timeline,
+            kept_back: &snapshot.kept_back(),
+            groups: &snapshot.groups,
+            versions: &node::versions(),
+            pace: Pace {
+                took: None,
+                expected: secs(settings.lock.expected),
+                settle: secs(settings.lock.settle),
+                check: secs(
+                    settings.check.first.max(settings.check.interval) + settings.check.spread,
+                ),
+            },
+        };
+        let record =
+            NodeRecord { address: settings.balancer.address.clone(), ..describe(&source, now) };
+        let metrics = metrics::of_machine(&record);
+        if metrics != self.metrics {
+            match replace(Path::new(METRICS), &metrics) {
+                Ok(()) => self.metrics = metrics,
+                Err(error) => debug!("cannot write {METRICS}: {error}"),
+            }
+        }
+        record
+    }
+}
+
+/// Whole or not at all, and readable by everyone despite the service's umask.
+fn replace(file: &Path, text: &str) -> io::Result<()> {
+    let new = file.with_extension("new");
+    fs::write(&new, text)?;
+    fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+    fs::rename(new, file)
+}

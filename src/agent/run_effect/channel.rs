@@ -1,0 +1,118 @@
+//! Fetching what the release channel has signed, for the executor to judge.
+
+use std::time::Duration;
+
+use lockkeeper_api::executor::ExecutorProxy;
+use lockkeeper_channel::look::Look;
+use lockkeeper_config::{
+    rate::Rate,
+    settings::{Channel, Pacer},
+};
+use lockkeeper_core::{
+    channel::{
+        choose::Node,
+        followed::{Memory, Report},
+        index::Index,
+        paced::Paced,
+    },
+    cycle::event::Again,
+    error::chain,
+    packages::plan::SystemImage,
+};
+use lockkeeper_download::{
+    bring,
+    graph::{self, Asking},
+    remote::{Manners, Remote},
+};
+use tracing::warn;
+
+use super::context::Context;
+use crate::{
+    calls::{QUICK, parse, within},
+    input::Input,
+};
+
+/// Fetches what the channel has for this node into the spool, where one is followed, and asks the server
+/// that paces, if there is one. What cannot be fetched leaves the spool as it was. Answers with what the
+/// executor is to be told of that server.
+pub(super) async fn fetch(
+    context: &Context,
+    executor: &ExecutorProxy<'_>,
+) -> Result<String, String> {
+    let Some(channel) = &context.channel else { return Ok(String::new()) };
+    let memory: Memory = parse(&within(QUICK, executor.releases()).await?)?;
+    let node = Node::of(&memory, context.node.clone(), channel.within.clone(), None);
+    let node = node.map_err(|error| chain(&error))?;
+    let seen = bring(context, channel, &node).await?;
+    let Some(pacer) = &channel.pacer else { return Ok(String::new()) };
+    // It may count whom it lets go: it is asked only for what would be taken, and never for a rollback. What
+    // the channel says by now is here already, also when nobody answers.
+    let free = seen.report.target.filter(|_| !seen.back);
+    let next = ask(context, channel, pacer, &node, free.is_some()).await?;
+    if free.is_some_and(|target| !next.versions.contains(&target)) {
+        bring(context, channel, &Node { paced: Some(next.clone()), ..node }).await?;
+    }
+    serde_json::to_string(&next).map_err(|error| chain(&error))
+}
+
+/// `wants`: there is something that the node would take.
+async fn ask(
+    context: &Context,
+    channel: &Channel,
+    pacer: &Pacer,
+    node: &Node,
+    wants: bool,
+) -> Result<Paced, String> {
+    let current = node.current.as_ref();
+    match pacer {
+        Pacer::Graph(url) if wants => {
+            let (name, arch) = (&channel.name, std::env::consts::ARCH);
+            let who = Asking { channel: name, node: &context.node, arch, current };
+            graph::ask(url, channel.ca_file.as_deref(), who).await
+        }
+        Pacer::Omaha { .. } => context.omaha.ask(channel, current, wants).await,
+        Pacer::Graph(url) => Ok(Paced { by: url.to_string(), ..Paced::default() }),
+    }
+}
+
+pub(super) fn remote(context: &Context, channel: &Channel) -> Result<Remote, String> {
+    Remote::new(&channel.urls, channel.ca_file.as_deref(), manners(context))
+}
+
+/// Fetches the index of an image into the spool. Answers with it, and with where the pieces are.
+pub(super) async fn bring_index(
+    context: &Context,
+    channel: &Channel,
+    image: &SystemImage,
+) -> Result<(Index, String), String> {
+    let folder = context.state_dir.join("channel");
+    bring::bring_index(&folder, channel, &manners(context), image).await
+}
+
+fn manners(context: &Context) -> Manners {
+    let fastest = context.download.limit.map_or(0, Rate::bytes);
+    Manners { fastest, ..Manners::default() }
+}
+
+/// Fetches what a node may have, by what it knows, into the spool.
+async fn bring(context: &Context, channel: &Channel, node: &Node) -> Result<Look, String> {
+    bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node).await
+}
+
+/// Shows what the executor has found, and what stood in the way of seeing more.
+pub(super) fn show(context: &Context, found: Option<Report>, unseen: Option<String>) -> Again {
+    let mut report = found.unwrap_or_default();
+    let is_unseen = unseen.is_some();
+    if let Some(why) = unseen {
+        warn!("the channel cannot be seen: {why}");
+        report.problem.get_or_insert(why);
+    }
+    let asks_at = context.channel.as_ref().and_then(|channel| context.omaha.asks_at(channel));
+    let again = Again {
+        wait: report.wait.map(Duration::from_secs),
+        at: report.again.into_iter().chain(asks_at).min(),
+        unseen: is_unseen,
+    };
+    let _ = context.inputs.send(Input::Release(report));
+    again
+}

@@ -1,0 +1,224 @@
+//! What each effect's task has to work with.
+
+use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
+
+use lockkeeper_api::executor::{Cycle, ExecutorProxy};
+use lockkeeper_config::settings::{Canary, Channel, Download, Metered};
+use lockkeeper_core::{
+    cycle::{event::Outcome, hook::Point},
+    error::chain,
+    lock::semaphore::Views,
+    packages::{plan::PlanId, stalled::ScriptWatch},
+    reboot::stale::Report,
+};
+use lockkeeper_host::node;
+use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_systemd::Systemd;
+use tokio::sync::{Mutex, mpsc::UnboundedSender};
+use tracing::warn;
+
+use crate::{
+    canary::{self, Told},
+    hooks,
+    input::{Input, now},
+    network,
+    omaha::Omaha,
+    publisher::Publisher,
+};
+
+/// Deadline of verifying a stage and asking for a reboot (a whole point release on a slow disk).
+pub(super) const READY: Duration = Duration::from_secs(600);
+
+/// Between two looks at how far work has come.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The longest time between two samples of a maintainer script.
+const SCRIPT_POLL: Duration = Duration::from_secs(15);
+
+/// Between two tries to learn whether a member of etcd runs on this node.
+const ASK_AGAIN: Duration = Duration::from_secs(2);
+
+/// What every effect may use.
+pub(super) struct Context {
+    pub(super) bus: zbus::Connection,
+    pub(super) inputs: UnboundedSender<Input>,
+    pub(super) publisher: Publisher,
+    pub(super) store: Arc<SlotStore>,
+    pub(super) node: String,
+    pub(super) name: String,
+    pub(super) nonce: String,
+    pub(super) canary: Canary,
+    pub(super) channel: Option<Channel>,
+    pub(super) download: Download,
+    pub(super) state_dir: PathBuf,
+    pub(super) told: Told,
+    pub(super) omaha: Omaha,
+    /// Whether images are to be pulled.
+    pub(super) pull: bool,
+    /// Held while they are.
+    pub(super) pulling: Arc<Mutex<()>>,
+    /// What hooks are told.
+    pub(super) cycle: Cycle,
+    /// `packages.stalled_after`
+    pub(super) stalled_after: Duration,
+    /// The groups this node is in.
+    pub(super) groups: Vec<String>,
+    /// Every group this node may hold a slot of.
+    pub(super) lock_groups: Vec<String>,
+}
+
+pub(super) type Answer = Result<Outcome, String>;
+
+impl Context {
+    /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
+    /// carries one. While that cannot be determined it does not queue; `seen` hears why.
+    pub(super) async fn turn_groups(
+        &self,
+        seen: &impl Fn(Result<Views, StoreError>),
+    ) -> Vec<String> {
+        loop {
+            let here = match node::addresses() {
+                Ok(addresses) => self.store.member_here(&addresses).await,
+                Err(error) => Err(chain(&error)),
+            };
+            match here {
+                Ok(true) => return self.lock_groups.clone(),
+                Ok(false) => return self.groups.clone(),
+                Err(what) => seen(Err(StoreError::Unreachable { what })),
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// On a canary, publishes the verified versions. `failed`: the last update has failed, and is still
+    /// installed. After an error, the next check tries again.
+    pub(super) async fn tell_followers(&self, failed: bool) {
+        if self.canary.publish
+            && let Err(why) = self.publish_verified(failed).await
+        {
+            warn!("followers are not told what was verified here: {why}");
+        }
+    }
+
+    async fn publish_verified(&self, failed: bool) -> Result<(), String> {
+        let state = Systemd::new(self.bus.clone()).state().await.map_err(|error| chain(&error))?;
+        let running = state == "running";
+        if !running {
+            warn!("followers are not told of new versions: systemd is {state}");
+        }
+        let verified = canary::update_verified(&self.state_dir, &self.name, running && !failed);
+        let Some(verified) = verified.await? else { return Ok(()) };
+        let losses = self.publisher.losses();
+        self.told.tell(&self.store, &self.groups, &self.node, verified, losses).await
+    }
+
+    /// What uses old files is shown; nothing is decided by it here.
+    pub(super) fn show(&self, stale: Option<Report>) {
+        if let Some(report) = stale {
+            let _ = self.inputs.send(Input::Stale(report));
+        }
+    }
+
+    /// Does work on a plan, while people can see how far it has come. What cannot be seen is left out.
+    pub(super) async fn watched<T>(
+        &self,
+        executor: &ExecutorProxy<'_>,
+        plan: &PlanId,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let watch = async {
+            loop {
+                tokio::time::sleep(LOOK).await;
+                let said = executor.progress(plan.as_str()).await.unwrap_or_default();
+                if let Ok(progress) = serde_json::from_str(&said) {
+                    let _ = self.inputs.send(Input::Progress(progress));
+                }
+            }
+        };
+        let done = tokio::select! {
+            done = Box::pin(self.watching_scripts(executor, work)) => done,
+            never = watch => never,
+        };
+        let _ = self.inputs.send(Input::Progress(None));
+        done
+    }
+
+    /// Does `work`, and meanwhile reports a maintainer script that seems to hang.
+    pub(super) async fn watching_scripts<T>(
+        &self,
+        executor: &ExecutorProxy<'_>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let poll = async {
+            let (mut watch, mut reported) = (None, None);
+            loop {
+                tokio::time::sleep((self.stalled_after / 4).min(SCRIPT_POLL)).await;
+                // An executor from before an upgrade lacks the method.
+                let Ok(answer) = executor.running_script().await else { continue };
+                let (script, now) = (serde_json::from_str(&answer).unwrap_or(None), now());
+                watch = script.map(|script| ScriptWatch::after(watch.take(), script, now));
+                let verdict =
+                    watch.as_ref().and_then(|watch| watch.verdict(self.stalled_after, now));
+                if verdict != reported {
+                    reported.clone_from(&verdict);
+                    let _ = self.inputs.send(Input::StalledScript(verdict));
+                }
+            }
+        };
+        let done = tokio::select! {
+            done = work => done,
+            never = poll => never,
+        };
+        let _ = self.inputs.send(Input::StalledScript(None));
+        done
+    }
+
+    /// Has the hooks of a point run; answers with why one of them says no.
+    pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, String> {
+        hooks::run(&self.executor().await?, point, &self.cycle).await
+    }
+
+    /// Hooks may tell people, or collect what they find. Nothing depends on them.
+    pub(super) async fn tell_of_failure(&self) {
+        if let Err(why) = self.hooks(Point::OnFailure).await {
+            warn!("the hooks for a failure are not run: {why}");
+        }
+    }
+
+    /// Why nothing is to be fetched now, if the connection says so.
+    pub(super) async fn metered(&self) -> Option<String> {
+        if self.download.on_metered == Metered::Go {
+            return None;
+        }
+        let said = match network::is_metered(&self.bus).await {
+            Ok(false) => return None,
+            Ok(true) => "the connection is metered".to_owned(),
+            Err(why) => format!("whether the connection is metered cannot be determined: {why}"),
+        };
+        Some(format!("{said} (download.on_metered is \"wait\")"))
+    }
+
+    pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, String> {
+        ExecutorProxy::new(&self.bus).await.map_err(|error| chain(&error))
+    }
+}
+
+/// An admin may have taken the slot away. A store that cannot be asked changes nothing: what it
+/// granted outlives its own absence. FleetLock has no way to ask.
+pub(super) async fn still_held(context: &Context) -> Result<(), String> {
+    if matches!(*context.store, SlotStore::FleetLock(_)) {
+        return Ok(());
+    }
+    match context.store.held(&context.groups, &context.node, &context.nonce).await {
+        Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
+        Ok(None) => Err("the slot was taken away (rebootctl unlock)".to_owned()),
+        Err(error) => Err(chain(&error)),
+    }
+}
+
+pub(super) async fn flushed(publisher: &Publisher) -> Result<(), String> {
+    tokio::time::timeout(Duration::from_secs(15), publisher.flushed()).await.map_err(|_| {
+        let why = publisher.failure().unwrap_or_else(|| "no answer".to_owned());
+        format!("this node's record could not be published in the lock store: {why}")
+    })
+}

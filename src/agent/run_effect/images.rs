@@ -1,0 +1,39 @@
+//! Pulling container images in the background. No decision depends on it.
+
+use std::{sync::Arc, time::Duration};
+
+use lockkeeper_api::executor::ExecutorProxy;
+use lockkeeper_core::container_images::pull::Report;
+
+use super::context::Context;
+use crate::{
+    calls::{parse, within},
+    input::Input,
+};
+
+/// Deadline of pulling all images (a slow registry).
+const PULL: Duration = Duration::from_secs(6 * 3600);
+
+/// How long a node waits for a running pull before it queues for a slot.
+const WAIT_FOR_PULL: Duration = Duration::from_secs(60);
+
+/// A cycle cancels a running pull. This short wait lets it take the images that were found with its packages.
+pub(super) async fn wait_for_pull(context: &Context) {
+    let _ = tokio::time::timeout(WAIT_FOR_PULL, context.pulling.lock()).await;
+}
+
+/// Begins to pull, unless that goes on already; people are shown what has come of it.
+pub(super) fn begin(context: &Context, executor: ExecutorProxy<'static>) {
+    let inputs = context.inputs.clone();
+    if !context.pull {
+        let _ = inputs.send(Input::Images(Report::default()));
+        return;
+    }
+    let Ok(turn) = Arc::clone(&context.pulling).try_lock_owned() else { return };
+    tokio::spawn(async move {
+        let _turn = turn;
+        let report = within(PULL, executor.pull_images()).await.and_then(|said| parse(&said));
+        let failed = |why| Report { problem: Some(why), ..Report::default() };
+        let _ = inputs.send(Input::Images(report.unwrap_or_else(failed)));
+    });
+}

@@ -1,0 +1,290 @@
+//! Before the node is disturbed: what forbids it, and how the node leaves service and comes back.
+
+use std::{path::Path, time::Duration};
+
+use lockkeeper_api::{
+    error::is_unknown_method,
+    executor::{ExecutorProxy, RebootReport},
+};
+use lockkeeper_config::settings::{Battery, Blockers, Users};
+use lockkeeper_core::{
+    cycle::{
+        blocker::{self, Blocker, Kind},
+        event::Outcome,
+        gate,
+        hook::Point,
+        state::Job,
+    },
+    error::chain,
+    lock::quorum::Aside,
+    packages::plan::PlanId,
+    workloads::health::{Awaited, Evidence},
+};
+use lockkeeper_host::{clock, command::FETCH_UNITS, node, power};
+use lockkeeper_lock::SlotStore;
+use lockkeeper_systemd::Systemd;
+use tracing::{info, warn};
+
+use super::{
+    context::{Answer, Context, READY, flushed, still_held},
+    images,
+};
+use crate::{
+    alerts,
+    calls::{QUICK, parse, said, within},
+    rollback,
+};
+
+/// The last time that logged-in users are told.
+const LAST_CALL: Duration = Duration::from_secs(10);
+
+/// Looks for blockers before the node queues for a slot.
+pub(super) async fn probe(
+    context: Context,
+    wish: Blockers,
+    job: Option<Job>,
+    repairs: bool,
+    scheduled: bool,
+) -> Answer {
+    if job.as_ref().is_some_and(|job| !job.now) {
+        images::wait_for_pull(&context).await;
+    }
+    find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await
+}
+
+/// Looks for blockers with the slot held. Downloads are cancelled only if the cycle would otherwise go on.
+pub(super) async fn preflight(
+    context: Context,
+    wish: Blockers,
+    job: Option<Job>,
+    repairs: bool,
+    scheduled: bool,
+) -> Answer {
+    let mut outcome = find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await?;
+    if let (Outcome::Probed { inhibitors, quorum, blockers }, Some(job)) = (&mut outcome, &job)
+        && gate::clear(inhibitors, quorum).is_ok()
+        && blocker::clear(job, blockers).is_ok()
+    {
+        blockers.push(Blocker::new(Kind::Work, cancel_downloads(&context).await?));
+        // A download that ended just now has replaced the staged plan.
+        blockers.push(refusal(&context, job).await);
+    }
+    Ok(outcome)
+}
+
+/// Cancels the executor's downloads. *Yes* means that one is still running.
+async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
+    let executor = context.executor().await?;
+    match tokio::time::timeout(QUICK, executor.cancel_downloads()).await {
+        Ok(Ok(())) => Ok(Evidence::No),
+        // An executor from before an upgrade cannot cancel, so the cycle waits.
+        Ok(Err(error)) if is_unknown_method(&error) => {
+            Ok(Systemd::new(context.bus.clone()).busy(&[FETCH_UNITS.to_owned()]).await)
+        }
+        Ok(Err(error)) => Err(format!("downloads cannot be cancelled: {}", said(&error))),
+        Err(_) => {
+            let reason = "staging was cancelled, and has not stopped yet".to_owned();
+            Ok(Evidence::Yes { reasons: vec![reason] })
+        }
+    }
+}
+
+/// Looks for what forbids a disturbance. `repairs`: it is to finish packages that are half installed.
+/// `scheduled`: there are windows or freezes.
+async fn find_blockers(
+    context: &Context,
+    wish: &Blockers,
+    job: Option<&Job>,
+    repairs: bool,
+    scheduled: bool,
+) -> Answer {
+    let systemd = Systemd::new(context.bus.clone());
+    let inhibitors = systemd.inhibitors().await;
+    let mut blockers = blockers(&systemd, wish).await;
+    blockers.extend(match context.packages().await {
+        Ok(seen) => seen.blockers(repairs).to_vec(),
+        Err(why) => vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why })],
+    });
+    blockers.push(Blocker::new(Kind::Work, at_work(context).await));
+    let uptime = clock::since_boot();
+    if scheduled && uptime < blocker::CLOCK_WAIT {
+        blockers.push(Blocker::clock(uptime, systemd.clock_synchronised().await.unwrap_or(false)));
+    }
+    if let Some(job) = job {
+        blockers.push(refusal(context, job).await);
+    }
+    let may = job.is_none_or(|job| blocker::clear(job, &blockers).is_ok());
+    // Last, and only where nothing else is against it: they may have work to do.
+    if inhibitors == Evidence::No
+        && may
+        && let Some(why) = context.hooks(Point::PreLock).await?
+    {
+        return Ok(Outcome::HookFailed(why));
+    }
+    let quorum = match node::addresses() {
+        Ok(addresses) => context.store.quorum_risk(&addresses).await,
+        Err(error) => Evidence::Unknown { why: chain(&error) },
+    };
+    Ok(Outcome::Probed { inhibitors, quorum, blockers })
+}
+
+/// Whether the executor would refuse a plan, its rollback, or else a reboot: better known before the node is drained for it.
+async fn refusal(context: &Context, job: &Job) -> Blocker {
+    let kind = match job {
+        Job { rollback: true, .. } => Kind::Rollback,
+        Job { plan: Some(_), .. } => Kind::Plan,
+        Job { .. } => Kind::Trial,
+    };
+    let plan = job.plan.as_ref().map_or("", PlanId::as_str);
+    let said = async {
+        if job.rollback {
+            return Ok(rollback::refusal(&rollback::preview(&context.bus).await?, plan));
+        }
+        let executor = context.executor().await?;
+        parse::<Option<String>>(&within(QUICK, executor.against(plan)).await?)
+    };
+    let evidence = match said.await {
+        Ok(None) => Evidence::No,
+        Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
+        Err(why) => Evidence::Unknown { why },
+    };
+    Blocker::new(kind, evidence)
+}
+
+/// What would be cut off. An executor from before an upgrade may not know.
+async fn at_work(context: &Context) -> Evidence {
+    let said = async {
+        let call = context.executor().await?.at_work().await;
+        if call.as_ref().is_err_and(is_unknown_method) {
+            return Ok(Vec::new());
+        }
+        parse::<Vec<String>>(&call.map_err(|error| said(&error))?)
+    };
+    match tokio::time::timeout(QUICK, said).await {
+        Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,
+        Ok(Ok(reasons)) => Evidence::Yes { reasons },
+        Ok(Err(why)) => Evidence::Unknown { why },
+        Err(_) => Evidence::Unknown { why: "no answer".to_owned() },
+    }
+}
+
+/// What of `[blockers]` is seen now.
+async fn blockers(systemd: &Systemd, wish: &Blockers) -> Vec<Blocker> {
+    let mut seen = vec![Blocker::new(Kind::Units, systemd.busy(&wish.units).await)];
+    if wish.users == Users::Wait {
+        seen.push(Blocker::new(Kind::Users, systemd.logged_in().await));
+    }
+    if wish.battery == Battery::Wait {
+        seen.push(Blocker::new(Kind::Power, power::on_battery(Path::new(power::SUPPLIES))));
+    }
+    if let Some(alerts) = &wish.alerts {
+        seen.push(Blocker::new(Kind::Alerts, alerts::firing(alerts).await));
+    }
+    seen
+}
+
+/// Takes the node out of service.
+pub(super) async fn drain(context: Context, wish: Blockers, wait: Duration) -> Answer {
+    flushed(&context.publisher).await?;
+    still_held(&context).await?;
+    step_aside(&context.store).await;
+    // Load balancers notice meanwhile.
+    let noticed = async {
+        if wish.users == Users::Warn { give_notice(&context, wish.notice).await } else { Ok(()) }
+    };
+    let ((), told) = tokio::join!(tokio::time::sleep(wait), noticed);
+    told?;
+    Ok(match context.hooks(Point::PreApply).await? {
+        Some(why) => Outcome::HookFailed(why),
+        None => Outcome::Drained,
+    })
+}
+
+/// Where it was not drained, there is nothing to do.
+pub(super) async fn undrain(context: Context) -> Answer {
+    match context.hooks(Point::InService).await? {
+        Some(why) => Err(why),
+        None => Ok(Outcome::Undrained),
+    }
+}
+
+/// Tells whoever is logged in, and gives them a while. Where nobody is, nobody is waited for.
+async fn give_notice(context: &Context, notice: Duration) -> Result<(), String> {
+    let systemd = Systemd::new(context.bus.clone());
+    let mut left = notice;
+    while !left.is_zero() {
+        match systemd.logged_in().await {
+            Evidence::No => return Ok(()),
+            Evidence::Yes { .. } => {}
+            // They would be told nothing, and have their while all the same.
+            Evidence::Unknown { why } => warn!("it is not known who is logged in: {why}"),
+        }
+        let executor = context.executor().await?;
+        within(QUICK, executor.announce(left.as_secs())).await?;
+        let pause = if left > LAST_CALL { left.div_f32(2.0).max(LAST_CALL) } else { left };
+        tokio::time::sleep(pause).await;
+        left = left.saturating_sub(pause);
+    }
+    Ok(())
+}
+
+/// Hands etcd's leadership to another machine. Nothing depends on it: without, etcd elects a leader
+/// again when this machine is gone.
+async fn step_aside(store: &SlotStore) {
+    let aside = match node::addresses() {
+        Ok(addresses) => store.step_aside(&addresses).await,
+        Err(error) => Err(chain(&error)),
+    };
+    match aside {
+        Err(why) => warn!("etcd's leadership is not handed over: {why}"),
+        Ok(Aside { handed_to, warning }) => {
+            if let Some(name) = handed_to {
+                info!("etcd's leadership was handed to member {name}");
+            }
+            if let Some(text) = warning {
+                warn!("{text}");
+            }
+        }
+    }
+}
+
+/// What is still starting is not to be interrupted. An executor from before an upgrade may not know.
+pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outcome>, String> {
+    let call = tokio::time::timeout(QUICK, executor.awaited()).await;
+    let awaited: Vec<Awaited> = match call {
+        Err(_) => return Err("what is still starting cannot be determined: no answer".to_owned()),
+        Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
+        Ok(answer) => parse(&answer.map_err(|error| said(&error))?)?,
+    };
+    Ok((!awaited.is_empty()).then_some(Outcome::Awaited(awaited)))
+}
+
+/// `installs`: the plan that the boot is for, if it is for one. `by_hand`: an admin asks for it.
+pub(super) async fn reboot(
+    context: Context,
+    boot: String,
+    installs: Option<PlanId>,
+    by_hand: bool,
+) -> Answer {
+    let executor = context.executor().await?;
+    if let Some(awaited) = awaited(&executor).await? {
+        return Ok(awaited);
+    }
+    if let Some(why) = context.hooks(Point::PreReboot).await? {
+        return Ok(Outcome::HookFailed(why));
+    }
+    if let Err(why) = still_held(&context).await {
+        return Ok(Outcome::RebootRefused(why));
+    }
+    let said = match &installs {
+        None => within(QUICK, executor.reboot(&boot, by_hand)).await?,
+        Some(plan) => within(READY, executor.apply_at_boot(plan.as_str(), &boot)).await?,
+    };
+    let report: RebootReport = parse(&said)?;
+    match report {
+        RebootReport::NotReady { reason } => Ok(Outcome::ApplyRefused(reason)),
+        RebootReport::Accepted => Ok(Outcome::RebootAccepted),
+        RebootReport::Refused { reason } => Ok(Outcome::RebootRefused(reason)),
+        RebootReport::AlreadyHappened => Err("the boot to leave is not the running one".to_owned()),
+    }
+}

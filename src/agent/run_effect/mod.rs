@@ -1,0 +1,469 @@
+//! Carries out effects: each in a task of its own, each ending in one `Done` event.
+
+use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
+
+use lockkeeper_api::{
+    error::is_unknown_method,
+    executor::{ApplyReport, CheckReport, ExecutorProxy, UndoAnswer, UndoReport},
+};
+use lockkeeper_config::settings::Settings;
+use lockkeeper_core::{
+    cycle::{
+        effect::{Effect, EffectId},
+        event::{Event, Outcome},
+        gate,
+        hook::Point,
+        reason,
+        state::{Ended, Phase, State},
+    },
+    error::chain,
+    lock::{
+        change::{AdminOp, Change},
+        semaphore::{Halt, Holder},
+    },
+    packages::plan::PlanId,
+    reboot::stale::Report,
+    workloads::health::HealthReport,
+};
+use lockkeeper_host::{clock, node};
+use lockkeeper_lock::{SlotStore, StoreError};
+use tokio::{
+    sync::{Mutex, mpsc::UnboundedSender},
+    task::{AbortHandle, JoinHandle},
+};
+use tracing::warn;
+
+use self::{
+    context::{Answer, Context, flushed},
+    packages::evidence,
+};
+use super::{
+    calls::{QUICK, parse, said, within},
+    canary::{self, Told},
+    hooks,
+    input::Input,
+    omaha::Omaha,
+    publisher::Publisher,
+};
+
+mod channel;
+mod context;
+mod images;
+mod leaving;
+mod packages;
+mod staging;
+
+/// Deadline of a look at the node's health: the admin's checks take five minutes at most.
+const HEALTH: Duration = Duration::from_secs(600);
+/// Deadline of a check (a slow mirror, all lists new).
+const CHECK: Duration = Duration::from_secs(1800);
+/// Deadline of restarting services.
+const RESTART: Duration = Duration::from_secs(900);
+/// How much of a rollback's notes `explain` shows.
+const NOTES_BYTES: usize = 380;
+
+/// Runs effects.
+#[derive(Debug)]
+pub(crate) struct Runner {
+    bus: zbus::Connection,
+    inputs: UnboundedSender<Input>,
+    publisher: Publisher,
+    node: String,
+    name: String,
+    /// Where the agent remembers things.
+    state_dir: PathBuf,
+    told: Told,
+    omaha: Omaha,
+    /// Held while images are pulled.
+    pulling: Arc<Mutex<()>>,
+    acquire: Option<JoinHandle<()>>,
+    running: BTreeMap<&'static str, AbortHandle>,
+}
+
+impl Runner {
+    /// A runner that reports to `inputs`.
+    pub fn new(
+        bus: zbus::Connection,
+        inputs: UnboundedSender<Input>,
+        publisher: Publisher,
+        node: String,
+        name: String,
+        state_dir: PathBuf,
+    ) -> Self {
+        Self {
+            omaha: Omaha::start(bus.clone(), node.clone(), name.clone(), &state_dir),
+            bus,
+            inputs,
+            publisher,
+            node,
+            name,
+            state_dir,
+            told: Told::default(),
+            pulling: Arc::default(),
+            acquire: None,
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Uses another host name from now on.
+    pub fn rename(&mut self, name: String) {
+        self.name = name;
+    }
+
+    /// Tells the server that paces, if it is one that wants to know, what this step means for an update.
+    pub fn tell(&self, old: &State, new: &State, settings: &Settings) {
+        self.omaha.tell(settings.channel.as_ref(), old, new);
+    }
+
+    /// Begins one effect.
+    pub fn run(
+        &mut self,
+        id: EffectId,
+        effect: Effect,
+        settings: &Settings,
+        store: &Arc<SlotStore>,
+        state: &State,
+    ) {
+        let context = Context {
+            bus: self.bus.clone(),
+            inputs: self.inputs.clone(),
+            publisher: self.publisher.clone(),
+            store: Arc::clone(store),
+            node: self.node.clone(),
+            name: self.name.clone(),
+            nonce: state.nonce.clone(),
+            canary: settings.canary.clone(),
+            channel: settings.channel.clone(),
+            download: settings.download.clone(),
+            state_dir: self.state_dir.clone(),
+            told: self.told.clone(),
+            omaha: self.omaha.under(settings),
+            pull: !settings.containers.pulled().is_empty(),
+            pulling: Arc::clone(&self.pulling),
+            cycle: hooks::cycle(state),
+            stalled_after: settings.packages.stalled_after,
+            groups: settings.lock.groups.clone(),
+            lock_groups: settings.lock_groups(),
+        };
+        if !state.may_check() {
+            self.abort_supply();
+        }
+        let word = effect.word();
+        match effect {
+            Effect::AcquireSlot { reason, release } => {
+                let claim = self.claim(state, settings, reason, release);
+                self.start_acquire(id, context, claim);
+            }
+            Effect::LeaveQueue => {
+                let waiting = self.acquire.take();
+                self.spawn(word, id, leave(context, waiting));
+            }
+            Effect::Check => self.spawn(word, id, check(context, state.phase.held().is_some())),
+            Effect::Stage(plan) => {
+                let image = staging::image(state, &plan);
+                self.spawn(word, id, staging::stage(context, plan, image));
+            }
+            Effect::Probe | Effect::Preflight => {
+                let job = state.phase.job().cloned();
+                let repairs = job.as_ref().is_some_and(|job| gate::repairs(state, job));
+                let wish = settings.blockers.clone();
+                let schedule = &settings.schedule;
+                let scheduled = !(schedule.windows.is_empty() && schedule.freezes.is_empty());
+                if effect == Effect::Probe {
+                    self.spawn(word, id, leaving::probe(context, wish, job, repairs, scheduled));
+                } else {
+                    self.spawn(
+                        word,
+                        id,
+                        leaving::preflight(context, wish, job, repairs, scheduled),
+                    );
+                }
+            }
+            Effect::Drain => {
+                let notice = settings.blockers.clone();
+                self.spawn(word, id, leaving::drain(context, notice, settings.drain.wait));
+            }
+            Effect::Record => self.spawn(word, id, record(context)),
+            Effect::Apply(plan) => self.spawn(word, id, apply(context, plan)),
+            Effect::Undo(plan) => self.spawn(word, id, undo(context, plan)),
+            Effect::ReadEvidence => self.spawn(word, id, evidence(context)),
+            Effect::Repair => self.spawn(word, id, packages::repair(context)),
+            Effect::Reboot(boot) => {
+                let by_hand = state.phase.held().is_none_or(|job| job.always_reboot);
+                self.spawn(word, id, leaving::reboot(context, boot.0, None, by_hand));
+            }
+            Effect::ApplyAtBoot { boot, plan } => {
+                self.spawn(word, id, leaving::reboot(context, boot.0, Some(plan), true));
+            }
+            Effect::Finish(plan) => self.spawn(word, id, finish(context, plan)),
+            Effect::Restore => {
+                let plan = state.phase.held().and_then(|job| job.plan.clone());
+                self.spawn(word, id, restore(context, plan, settings.verify.grace));
+            }
+            Effect::Verify(plan) => {
+                let undone = state.phase.held().is_some_and(|job| job.undone.is_some());
+                let failed = undone || matches!(state.phase, Phase::Failed { .. });
+                let fails = matches!(state.phase, Phase::Failed { .. });
+                self.spawn(word, id, verify(context, plan, failed, fails));
+            }
+            Effect::Confirm(plan) => self.spawn(word, id, confirm(context, plan)),
+            Effect::Undrain => self.spawn(word, id, leaving::undrain(context)),
+            Effect::Release => {
+                let was_down =
+                    !matches!(state.phase, Phase::Releasing { ended: Ended::GaveBack, .. });
+                self.spawn(word, id, release(context, settings.lock.settle, was_down));
+            }
+            Effect::Halt(halt) => self.spawn(word, id, publish_halt(context, halt)),
+        }
+    }
+
+    /// Ends the tasks that check and stage, so that they start no download during a cycle. This also closes the
+    /// pipe through which the executor receives an image.
+    fn abort_supply(&mut self) {
+        for word in ["check", "stage"] {
+            if let Some(task) = self.running.remove(word).filter(|task| !task.is_finished()) {
+                task.abort();
+                let _ = self.inputs.send(Input::Progress(None));
+            }
+        }
+    }
+
+    fn claim(
+        &self,
+        state: &State,
+        settings: &Settings,
+        reason: String,
+        release: Option<PlanId>,
+    ) -> Holder {
+        Holder {
+            node: self.node.clone(),
+            name: self.name.clone(),
+            nonce: state.nonce.clone(),
+            since: clock::wall(),
+            reason,
+            release: release.map(String::from),
+            boot_id: state.boot_id.0.clone(),
+            expected_secs: settings.lock.expected.as_secs(),
+            overdue: false,
+        }
+    }
+
+    fn start_acquire(&mut self, id: EffectId, context: Context, claim: Holder) {
+        if let Some(old) = self.acquire.take() {
+            old.abort();
+        }
+        let inputs = self.inputs.clone();
+        self.acquire = Some(tokio::spawn(async move {
+            let seen = |view: Result<_, StoreError>| {
+                let view = view.map_err(|error| chain(&error));
+                let _ = inputs.send(Input::Event(Event::Store(view)));
+            };
+            let groups = context.turn_groups(&seen).await;
+            let outcome = match context.store.acquire(&groups, &claim, seen).await {
+                Ok(_token) => Outcome::SlotGranted,
+                Err(error) => Outcome::Failed(chain(&error)),
+            };
+            let _ = inputs.send(Input::Event(Event::Done { id, outcome }));
+        }));
+    }
+
+    /// Runs `effort` and reports. A predecessor of the same kind is no longer waited for by anybody.
+    fn spawn(
+        &mut self,
+        word: &'static str,
+        id: EffectId,
+        effort: impl Future<Output = Result<Outcome, String>> + Send + 'static,
+    ) {
+        let sender = self.inputs.clone();
+        let task = tokio::spawn(async move {
+            let outcome = effort.await.unwrap_or_else(Outcome::Failed);
+            let _ = sender.send(Input::Event(Event::Done { id, outcome }));
+        });
+        if let Some(old) = self.running.insert(word, task.abort_handle()) {
+            old.abort();
+        }
+    }
+}
+
+/// `failed`: the node checks after a failed cycle, whose slot it still holds.
+async fn check(context: Context, failed: bool) -> Answer {
+    if let Err(why) = context.packages().await {
+        warn!("what is not finished in the packages cannot be determined: {why}");
+    }
+    if let Some(why) = context.metered().await {
+        return Ok(Outcome::Metered(why));
+    }
+    context.tell_followers(failed).await;
+    let (ripe, silent) =
+        canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
+    let verified = match ripe {
+        Some(ripe) => serde_json::to_string(&ripe).map_err(|error| chain(&error))?,
+        None => String::new(),
+    };
+    let executor = context.executor().await?;
+    let (paced, unseen) = match channel::fetch(&context, &executor).await {
+        Ok(paced) => (paced, None),
+        Err(why) => (String::new(), Some(why)),
+    };
+    let answer = within(CHECK, executor.check(&verified, &paced)).await;
+    let answer = answer.map_err(|error| lockkeeper_host::layout::is_link().unwrap_or(error));
+    let answer = answer.map_err(|error| match &unseen {
+        // The cause comes first: the executor only misses what was not fetched.
+        Some(why) if !error.contains(why) => {
+            format!("the channel could not be fetched: {why} (then: {error})")
+        }
+        Some(_) | None => error,
+    });
+    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer?)?;
+    context.show(stale);
+    let _ = context.inputs.send(Input::Notes(notes.into_iter().chain(silent.flatten()).collect()));
+    context.omaha.looked(context.channel.as_ref(), release.as_ref());
+    let again = channel::show(&context, release, unseen);
+    images::begin(&context, executor);
+    Ok(Outcome::Checked { plan, kept_back, reboot, choice, again })
+}
+
+async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
+    if let Some(waiting) = waiting {
+        waiting.abort();
+        // Ended by the abort or by itself: either way it does nothing any more.
+        let _ = waiting.await;
+    }
+    let left = context.store.leave(&context.lock_groups, &context.node, &context.nonce).await;
+    left.map(|token| Outcome::LeftQueue { held: token.is_some() }).map_err(|error| chain(&error))
+}
+
+async fn record(context: Context) -> Answer {
+    within(HEALTH, context.executor().await?.record()).await?;
+    Ok(Outcome::Recorded)
+}
+
+/// No deadline: an apply is never given up half-way.
+async fn apply(context: Context, plan: PlanId) -> Answer {
+    let executor = context.executor().await?;
+    let outcome = applied(context.watched(&executor, &plan, executor.apply(plan.as_str())).await)?;
+    if matches!(outcome, Outcome::PackagesFailed(_)) {
+        // No halt follows, which would tell people.
+        context.tell_of_failure().await;
+    }
+    Ok(outcome)
+}
+
+/// No deadline: a boot that was cut off while it installed may have left everything to do.
+async fn finish(context: Context, plan: PlanId) -> Answer {
+    let executor = context.executor().await?;
+    applied(context.watched(&executor, &plan, executor.finish(plan.as_str())).await)
+}
+
+fn applied(answer: zbus::Result<String>) -> Answer {
+    let report: ApplyReport = parse(&answer.map_err(|error| said(&error))?)?;
+    Ok(match report {
+        ApplyReport::Applied => Outcome::Applied,
+        ApplyReport::Refused { reason } => Outcome::ApplyRefused(reason),
+        ApplyReport::Failed { reason, alone: true } => Outcome::PackagesFailed(reason),
+        ApplyReport::Failed { reason, alone: false } => Outcome::ApplyFailed(reason),
+    })
+}
+
+/// No deadline either.
+async fn undo(context: Context, plan: PlanId) -> Answer {
+    let executor = context.executor().await?;
+    // Before a requested rollback, the preflight has waited for services that are starting.
+    let answer = if context.cycle.rollback {
+        context.watched(&executor, &plan, executor.roll_back(plan.as_str())).await
+    } else if let Some(awaited) = leaving::awaited(&executor).await? {
+        return Ok(awaited);
+    } else {
+        context.watched(&executor, &plan, executor.undo(plan.as_str())).await
+    };
+    let UndoAnswer { report, notes, log } = parse(&answer.map_err(|error| said(&error))?)?;
+    let notes = (!notes.is_empty()).then(|| {
+        let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
+        format!("an update was rolled back: {}{log}", reason::list(&notes, NOTES_BYTES))
+    });
+    Ok(match report {
+        UndoReport::Undone => Outcome::Undone { notes },
+        UndoReport::Impossible { reason } => Outcome::UndoImpossible(reason),
+        UndoReport::Failed { reason } => Outcome::UndoFailed(reason),
+    })
+}
+
+/// What an update without a reboot has left running on old files first: what does not come up again
+/// can still be started then.
+async fn restore(context: Context, plan: Option<PlanId>, grace: Duration) -> Answer {
+    let executor = context.executor().await?;
+    if let Some(plan) = plan {
+        context.show(restart_stale(&executor, &plan).await?);
+    }
+    // Units, containers, the time these may take to become healthy, and newer images of theirs.
+    let limit = grace + Duration::from_secs(3600);
+    let restored = parse(&within(limit, executor.restore(grace.as_secs())).await?)?;
+    // Those that fail are owed, and keep the node from being healthy.
+    context.hooks(Point::PostBoot).await?;
+    Ok(Outcome::Restored(restored))
+}
+
+/// An executor from before an upgrade may not know how, and still be there.
+async fn restart_stale(
+    executor: &ExecutorProxy<'_>,
+    plan: &PlanId,
+) -> Result<Option<Report>, String> {
+    let call = tokio::time::timeout(RESTART, executor.restart_stale(plan.as_str())).await;
+    match call {
+        Err(_) => Err(format!("the executor did not answer within {} s", RESTART.as_secs())),
+        Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
+        Ok(answer) => parse(&answer.map_err(|error| said(&error))?).map(Some),
+    }
+}
+
+/// `failed`: the update has failed here; undoing it is a way to fix the node. `fails`: it is not being
+/// undone (any more).
+async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: bool) -> Answer {
+    if fails {
+        context.tell_of_failure().await;
+    }
+    let plan = plan.as_ref().map_or("", PlanId::as_str);
+    let executor = context.executor().await?;
+    if !fails {
+        // What came too late for its first start. What does not come up is seen below, whatever is said here; an
+        // executor from before an upgrade does not know how.
+        let _ = within(HEALTH, executor.restore_again()).await;
+    }
+    let mut report: HealthReport = parse(&within(HEALTH, executor.verify(plan, failed)).await?)?;
+    report.failing.extend(context.hooks(Point::PostBoot).await?);
+    Ok(Outcome::Verified(report))
+}
+
+async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
+    let plan = plan.as_ref().map_or("", PlanId::as_str);
+    within(QUICK, context.executor().await?.confirm(plan)).await?;
+    context.tell_followers(false).await;
+    Ok(Outcome::Confirmed)
+}
+
+/// In service first, then the slot: the next node drains only after this one is back, and with it
+/// the member of etcd it carries. One that was never down has no member to wait for.
+async fn release(context: Context, settle: Duration, was_down: bool) -> Answer {
+    flushed(&context.publisher).await?;
+    if was_down {
+        let addresses = node::addresses().map_err(|error| chain(&error))?;
+        context.store.all_well(&addresses).await?;
+    }
+    let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
+    let released = context.store.release(groups, node, nonce, settle).await;
+    released.map(|()| Outcome::Released).map_err(|error| chain(&error))
+}
+
+async fn publish_halt(context: Context, halt: Halt) -> Answer {
+    let (by, reason) = (halt.by.clone(), halt.reason.clone());
+    let change = Change { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
+    let mut halted = Ok(Outcome::Halted);
+    for group in &context.groups {
+        if let Err(error) = context.store.halt_after_failure(group, &change).await {
+            halted = Err(chain(&error));
+            break;
+        }
+    }
+    context.tell_of_failure().await;
+    halted
+}

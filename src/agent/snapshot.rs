@@ -1,0 +1,223 @@
+//! What the agent shows of itself: made after every step, read by the D-Bus side.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use lockkeeper_api::agent::{LockDoc, LockError, SCHEMA, StatusDoc, SupplyDoc};
+use lockkeeper_config::{notify::Notify, settings::Settings};
+use lockkeeper_core::{
+    channel::followed,
+    container_images::pull,
+    cycle::{
+        explain::{Explanation, explain},
+        gate,
+        policy::Policy,
+        progress::Progress,
+        state::{State, SupplyTask},
+        verdict::{Verdict, Word},
+    },
+    fleet::missed::Rules,
+    lock::semaphore::SlotsView,
+    packages::{choice::KeptBack, plan::PlanId},
+    reboot::stale::Report,
+    time::Now,
+    window::{NotYet, Opening},
+    workloads::health::Evidence,
+};
+use lockkeeper_lock::{NodeRecord, SlotStore};
+
+/// One look at the agent.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// The state.
+    pub state: State,
+    /// Why things are as they are.
+    pub explanation: Explanation,
+    /// What the windows say, in words.
+    pub window: String,
+    /// Strategy word.
+    pub strategy: &'static str,
+    /// Lock groups.
+    pub groups: Vec<String>,
+    /// Those, and the group of etcd's members where there may be one.
+    pub lock_groups: Vec<String>,
+    /// Node id.
+    pub node: String,
+    /// Host name.
+    pub name: String,
+    /// What the fleet is told; filled in by the driver.
+    pub record: NodeRecord,
+    /// Which messages are sent, and where to.
+    pub notify: Notify,
+    /// What becomes of machines that are not heard.
+    pub fleet: Rules,
+    /// Why a changed configuration is not in force.
+    pub config_problem: Option<String>,
+    /// The lock store in force.
+    pub store: Arc<SlotStore>,
+    /// How far staging or installing has come.
+    pub progress: Option<Progress>,
+}
+
+impl Snapshot {
+    /// Takes one.
+    pub fn of(
+        state: &State,
+        policy: &Policy,
+        settings: &Settings,
+        now: Now,
+        config_problem: Option<&str>,
+        store: &Arc<SlotStore>,
+    ) -> Self {
+        let mut explanation = explain(state, policy, now);
+        explanation.also.extend(config_problem.map(|why| {
+            let text = format!("the changed configuration is not in force: {why}");
+            Verdict::new(Word::ConfigurationPending, text)
+        }));
+        Self {
+            state: state.clone(),
+            explanation,
+            window: window_words(state, policy, now),
+            strategy: settings.strategy.name(),
+            groups: settings.lock.groups.clone(),
+            lock_groups: settings.lock_groups(),
+            node: policy.node.clone(),
+            name: policy.name.clone(),
+            record: NodeRecord::default(),
+            notify: settings.notify.clone(),
+            fleet: settings.fleet,
+            config_problem: config_problem.map(str::to_owned),
+            store: Arc::clone(store),
+            progress: None,
+        }
+    }
+
+    /// The same, with what is to be said of processes that use old files.
+    #[must_use]
+    pub(crate) fn with_stale(mut self, report: &Report) -> Self {
+        self.explanation.also.extend(report.verdicts());
+        self
+    }
+
+    /// The same, with what has come of pulling images.
+    #[must_use]
+    pub(crate) fn with_images(mut self, report: &pull::Report) -> Self {
+        self.explanation.also.extend(report.verdicts());
+        self
+    }
+
+    /// The same, with what the release channel has for this node.
+    #[must_use]
+    pub(crate) fn with_release(mut self, report: &followed::Report) -> Self {
+        self.explanation.also.extend(report.verdicts());
+        self
+    }
+
+    /// The same, with these, which decide nothing.
+    #[must_use]
+    pub(crate) fn with_notes<'a>(mut self, notes: impl Iterator<Item = &'a Verdict>) -> Self {
+        notes.for_each(|note| self.explanation.add(note.clone()));
+        self
+    }
+
+    /// The same, with how far work has come.
+    #[must_use]
+    pub(crate) fn with_progress(self, progress: Option<Progress>) -> Self {
+        Self { progress, ..self }
+    }
+
+    /// How many checks have ended, with the staging that followed them.
+    pub(crate) fn checks_ended(&self) -> u64 {
+        let running = self.state.supply.task != SupplyTask::Idle;
+        self.state.supply.checks.saturating_sub(running.into())
+    }
+
+    /// The answer to `Check`.
+    pub(crate) fn supply_doc(&self) -> SupplyDoc {
+        let Explanation { verdict, also } = &self.explanation;
+        let broken_source = Some(verdict).filter(|verdict| verdict.is(Word::SourceSilent));
+        SupplyDoc {
+            staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
+            kept_back: self.kept_back(),
+            problem: self.state.supply.problem.clone(),
+            also: broken_source.into_iter().chain(also).cloned().collect(),
+            details: None,
+        }
+    }
+
+    /// With the update that was refused, while it is not staged again.
+    pub fn kept_back(&self) -> Vec<KeptBack> {
+        let refused = self.state.refused.iter().filter(|_| self.state.staged.is_none());
+        let refused = refused.flat_map(|refused| refused.packages.iter());
+        self.state.supply.kept_back.iter().chain(refused).cloned().collect()
+    }
+
+    /// The answer to `Status`; `nodes` are the records of the fleet, if they could be read.
+    pub fn status(&self, nodes: &BTreeMap<String, NodeRecord>) -> StatusDoc {
+        StatusDoc {
+            schema: SCHEMA,
+            agent: env!("CARGO_PKG_VERSION").to_owned(),
+            node: self.node.clone(),
+            name: self.name.clone(),
+            strategy: self.strategy.to_owned(),
+            groups: self.groups.clone(),
+            phase: self.state.phase.word().to_owned(),
+            verdict: self.explanation.verdict.clone(),
+            also: self.explanation.also.clone(),
+            boot_id: self.state.boot_id.0.clone(),
+            staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
+            kept_back: self.kept_back(),
+            reboot_needed: match &self.state.reboot_needed {
+                Evidence::Yes { reasons } => reasons.clone(),
+                Evidence::No | Evidence::Unknown { .. } => Vec::new(),
+            },
+            reboot_requested: self.state.request.is_some(),
+            last_check: self.state.supply.last_ok,
+            last_cycle: self.state.last.clone(),
+            last_reboot: self.state.reboots.last.as_ref().map(|arrival| arrival.at.wall),
+            progress: self.progress.clone(),
+            window: self.window.clone(),
+            config_problem: self.config_problem.clone(),
+            locks: self.locks(nodes),
+        }
+    }
+
+    fn locks(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockDoc> {
+        let phase = |node: &str| nodes.get(node).map(|r| r.phase.clone()).unwrap_or_default();
+        let seen = &self.state.store;
+        let error = seen
+            .error
+            .as_ref()
+            .map(|(text, since)| LockError { text: text.clone(), since: Some(*since) });
+        let view = |group: &String| seen.view.as_ref().and_then(|views| views.get(group));
+        let lock = |group: &String| {
+            let doc = match view(group) {
+                Some(view) => LockDoc::of(group, view, seen.at, phase),
+                None => LockDoc { group: group.clone(), ..LockDoc::default() },
+            };
+            LockDoc { error: error.clone(), ..doc }
+        };
+        // The group of etcd's members goes without saying where nobody uses it.
+        let used = |group: &&String| {
+            self.groups.contains(group) || view(group).is_some_and(|v| *v != SlotsView::default())
+        };
+        self.lock_groups.iter().filter(used).map(lock).collect()
+    }
+}
+
+fn window_words(state: &State, policy: &Policy, now: Now) -> String {
+    let plan = gate::wanted(state, policy).and_then(|job| job.plan);
+    let place = policy.place(plan.as_ref().map_or("", PlanId::as_str));
+    let next = |at: Option<jiff::Timestamp>| at.map_or("never".to_owned(), |at| format!("at {at}"));
+    match policy.schedule.at(now.wall, place) {
+        Opening::Open { closes: None } => "always open".to_owned(),
+        Opening::Open { closes: Some(at) } => format!("now, closes at {at}"),
+        Opening::OpenButWaiting { why: NotYet::Spread, next: at, .. } => {
+            format!("now; this node's turn comes {}", next(at))
+        }
+        Opening::OpenButWaiting { why: NotYet::TooShort, next: at, .. } => {
+            format!("now, but too little is left; next {}", next(at))
+        }
+        Opening::Closed { next: at } => format!("closed; next {}", next(at)),
+        Opening::Frozen { reason, next: at } => format!("frozen ({reason}); next {}", next(at)),
+    }
+}

@@ -1,0 +1,56 @@
+//! The document of `PreviewRollback`, which `rebootctl rollback --json` prints.
+
+use jiff::Timestamp;
+use lockkeeper_core::packages::plan::{Plan, PlanId};
+use serde::{Deserialize, Serialize};
+
+/// The changes that the rollback of the last confirmed update would make.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollbackPreview {
+    /// The update; `None` if none is kept.
+    pub plan: Option<PlanId>,
+    /// When it was confirmed.
+    pub confirmed: Option<Timestamp>,
+    /// When its saved packages expire.
+    pub until: Option<Timestamp>,
+    /// The packages that would be downgraded, removed or installed again.
+    pub packages: Vec<Change>,
+    /// The update's new packages that stay, because the running kernel needs them.
+    pub staying: Vec<String>,
+    /// The packages that make a reboot likely.
+    pub reboot_expected: Vec<String>,
+    /// Paths that were changed after the installation. They stay as they are.
+    pub changed_since: Vec<String>,
+    /// Why the rollback is impossible; `None` if it is possible.
+    pub refused: Option<String>,
+}
+
+/// One package's versions before and after a rollback.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// Package, without architecture.
+    pub name: String,
+    /// Debian architecture.
+    pub arch: String,
+    /// The version that the update has installed; `None` if it has removed the package.
+    pub from: Option<String>,
+    /// The version from before the update; `None` if the package is new.
+    pub to: Option<String>,
+}
+
+impl Change {
+    /// The changes that reverse `plan`.
+    #[must_use]
+    pub fn reversing(plan: &Plan) -> Vec<Self> {
+        let installed =
+            plan.packages.iter().map(|p| (&p.name, &p.arch, Some(&p.to), p.from.as_ref()));
+        let removed = plan.removes.iter().map(|p| (&p.name, &p.arch, None, Some(&p.version)));
+        let changes = installed.chain(removed).map(|(name, arch, from, to)| Self {
+            name: name.clone(),
+            arch: arch.clone(),
+            from: from.cloned(),
+            to: to.cloned(),
+        });
+        changes.collect()
+    }
+}

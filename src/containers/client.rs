@@ -1,0 +1,448 @@
+//! One engine over its Docker-compatible API. Podman speaks it too.
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bollard::{
+    API_DEFAULT_VERSION, Docker,
+    errors::Error as ApiError,
+    models::{
+        ContainerInspectResponse, ContainerState, ContainerSummary, HealthConfig, HealthStatusEnum,
+        HostConfig, RestartPolicyNameEnum,
+    },
+    query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptionsBuilder},
+};
+use jiff::Timestamp;
+use lockkeeper_core::{
+    error::chain,
+    workloads::{
+        container::Compose,
+        orphan::strangers,
+        owner,
+        record::{Container, Engine, Health, Policy, Stopped},
+    },
+};
+use lockkeeper_systemd::restore_policies;
+
+use super::{error::ContainerError, foreign};
+
+/// Reading takes this long at most. Docker may be only socket-activated and has to start first.
+const READING: Duration = Duration::from_secs(30);
+/// Starting or stopping one container takes this long at most.
+const STARTING: Duration = Duration::from_secs(120);
+
+/// So often one that ends is looked at again, and after this long.
+const ENDING: usize = 10;
+const AGAIN: Duration = Duration::from_millis(200);
+
+/// A connection to an engine that answers.
+#[derive(Clone, Debug)]
+pub struct Client {
+    engine: Engine,
+    socket: PathBuf,
+    pub(super) api: Docker,
+}
+
+impl Client {
+    /// Connects and agrees on an API version: Debian 12's Docker speaks 1.41 at most, Docker 29
+    /// nothing below 1.44.
+    pub(super) async fn connect(engine: Engine, socket: &Path) -> Result<Self, ContainerError> {
+        let path = socket.to_string_lossy();
+        let api = Docker::connect_with_unix(&path, READING.as_secs(), API_DEFAULT_VERSION);
+        let api = api.map_err(|source| ContainerError::Silent { engine, source })?;
+        let api = api.negotiate_version().await;
+        let api = api.map_err(|source| ContainerError::Silent { engine, source })?;
+        Ok(Self { engine, socket: socket.to_owned(), api })
+    }
+
+    /// Whose client it is.
+    #[must_use]
+    pub const fn engine(&self) -> Engine {
+        self.engine
+    }
+
+    /// Where it was connected to.
+    #[must_use]
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    /// The running containers.
+    pub async fn running(&self) -> Result<Vec<Container>, ContainerError> {
+        let rows = self.list(&["running"]).await?;
+        let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
+        self.inspect_all(&ids).await
+    }
+
+    /// Notes which of these running containers share a namespace with one that is gone.
+    pub(super) async fn note_lacks(&self, running: &mut [Container]) -> Result<(), ContainerError> {
+        let known: Vec<String> = running.iter().map(|container| container.id.clone()).collect();
+        for container in running {
+            for join in strangers(&container.joins, &known) {
+                if self.look(join).await?.is_none() {
+                    container.lacks = Some(join.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The containers that are there and do not run.
+    pub async fn stopped(&self) -> Result<Vec<Stopped>, ContainerError> {
+        // An engine runs a paused one after a boot, too.
+        let rows = self.list(&["created", "exited", "paused"]).await?;
+        let names = rows.into_iter().filter_map(|row| row.names?.into_iter().next());
+        let engine = self.engine;
+        Ok(names.map(|name| Stopped { engine, name: without_slash(&name) }).collect())
+    }
+
+    pub(super) async fn list(
+        &self,
+        states: &[&str],
+    ) -> Result<Vec<ContainerSummary>, ContainerError> {
+        let states = states.iter().map(|state| (*state).to_owned()).collect();
+        let filters: HashMap<String, Vec<String>> = HashMap::from([("status".to_owned(), states)]);
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        match self.api.list_containers(Some(options)).await {
+            Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
+                let rows = foreign::list(&self.socket, &serde_json::json!(filters)).await;
+                rows.ok_or_else(|| self.failed("list")(error))
+            }
+            rows => rows.map_err(self.failed("list")),
+        }
+    }
+
+    /// One container, by name or id; `None` when there is none.
+    pub async fn inspect(&self, name: &str) -> Result<Option<Container>, ContainerError> {
+        Ok(self.look(name).await?.map(|answer| container(self.engine, answer)))
+    }
+
+    /// What the engine says of a container, by name or id; `None` when there is none.
+    pub(super) async fn look(
+        &self,
+        name: &str,
+    ) -> Result<Option<ContainerInspectResponse>, ContainerError> {
+        let mut looks = 0;
+        loop {
+            match self.api.inspect_container(name, None).await {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => {
+                    return Ok(None);
+                }
+                Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
+                    let (answer, ending) = foreign::inspect(&self.socket, name)
+                        .await
+                        .ok_or_else(|| self.failed(&format!("inspect {name}"))(error))?;
+                    // It will have ended in a moment; with some versions it never says so.
+                    if !ending || looks == ENDING {
+                        return Ok(Some(answer));
+                    }
+                    looks += 1;
+                    tokio::time::sleep(AGAIN).await;
+                }
+                Err(error) => return Err(self.failed(&format!("inspect {name}"))(error)),
+            }
+        }
+    }
+
+    /// Those of these containers that there are. The first that cannot be seen ends it: an engine that
+    /// hangs would be waited for once for each of them, and what it runs is not known either way.
+    pub async fn inspect_all(&self, names: &[&str]) -> Result<Vec<Container>, ContainerError> {
+        let mut found = Vec::new();
+        for name in names {
+            found.extend(self.inspect(name).await?);
+        }
+        Ok(found)
+    }
+
+    /// Starts a container that exists; one that runs already is left alone.
+    pub async fn start(&self, name: &str) -> Result<(), ContainerError> {
+        let api = self.api.clone().with_timeout(STARTING);
+        api.start_container(name, None).await.map_err(self.failed(&format!("start {name}")))
+    }
+
+    /// Stops a container, in the time it is given for that; one that does not run is left alone.
+    pub async fn stop(&self, name: &str) -> Result<(), ContainerError> {
+        let api = self.api.clone().with_timeout(STARTING);
+        api.stop_container(name, None).await.map_err(self.failed(&format!("stop {name}")))
+    }
+
+    /// Removes a container that does not run. Its volumes stay.
+    pub async fn remove(&self, name: &str) -> Result<(), ContainerError> {
+        let options = RemoveContainerOptionsBuilder::new().force(false).v(false).build();
+        let removed = self.api.remove_container(name, Some(options)).await;
+        removed.map_err(self.failed(&format!("remove {name}")))
+    }
+
+    pub(super) fn failed(&self, what: &str) -> impl FnOnce(ApiError) -> ContainerError {
+        let (engine, what) = (self.engine, what.to_owned());
+        move |source| ContainerError::Request { engine, what, source }
+    }
+}
+
+impl ContainerError {
+    /// What the engine itself said, if it did.
+    #[must_use]
+    pub fn said(&self) -> String {
+        match self {
+            Self::Request {
+                source: ApiError::DockerResponseServerError { message, .. }, ..
+            } => message.trim().to_owned(),
+            other => chain(other),
+        }
+    }
+}
+
+/// The engine's answer in our words.
+fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
+    let state = answer.state.unwrap_or_default();
+    let config = answer.config.unwrap_or_default();
+    let host = answer.host_config.unwrap_or_default();
+    let labels = config.labels.unwrap_or_default();
+    let name = without_slash(&answer.name.unwrap_or_default());
+    let paused = state.paused.unwrap_or_default();
+    let restarting = state.restarting.unwrap_or_default();
+    let (start_period, starting_for) = patience(config.healthcheck.as_ref());
+    let words = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let network = host.network_mode.as_deref().unwrap_or_default();
+    // What never ended has the year 1.
+    let moment = |text: Option<String>| {
+        text.and_then(|text| text.parse::<Timestamp>().ok()).filter(|at| at.as_second() > 0)
+    };
+    Container {
+        starter: owner::of_container(words, network),
+        engine,
+        id: answer.id.unwrap_or_default(),
+        restore_policy: restore_policies::of_labels(
+            &format!("container {name} ({engine})"),
+            &labels,
+        ),
+        compose: compose(&labels),
+        joins: joins(&host),
+        lacks: None,
+        ports: ports(&host),
+        name,
+        image: config.image.unwrap_or_default(),
+        policy: policy(host.restart_policy.and_then(|policy| policy.name)),
+        unit: labels.get("PODMAN_SYSTEMD_UNIT").filter(|unit| !unit.is_empty()).cloned(),
+        removes_itself: host.auto_remove.unwrap_or_default(),
+        status: state.status.map(|status| status.to_string()).unwrap_or_default(),
+        running: state.running.unwrap_or_default() && !paused && !restarting,
+        restarting,
+        health: health(&state),
+        start_period,
+        starting_for,
+        command: answer.path.into_iter().chain(answer.args.unwrap_or_default()).collect(),
+        created: answer.created.and_then(|text| text.parse::<Timestamp>().ok()),
+        exit_code: state.exit_code.unwrap_or_default(),
+        error: match state.error {
+            _ if state.oom_killed == Some(true) => "it was out of memory".to_owned(),
+            error => error.unwrap_or_default(),
+        },
+        restarts: answer.restart_count.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
+        started: moment(state.started_at),
+        finished: moment(state.finished_at),
+    }
+}
+
+/// Where it listens on the machine's own addresses.
+fn ports(host: &HostConfig) -> Vec<String> {
+    if host.network_mode.as_deref() == Some("host") {
+        return vec!["any".to_owned()];
+    }
+    let bindings = host.port_bindings.iter().flatten().filter_map(|(_, places)| places.as_ref());
+    let mut ports: Vec<String> = bindings
+        .flatten()
+        .filter_map(|place| place.host_port.clone())
+        .filter(|port| !matches!(port.as_str(), "" | "0"))
+        .collect();
+    ports.sort_unstable();
+    ports.dedup();
+    ports
+}
+
+/// How long after its start a container's failed checks do not count, and how long it may take until
+/// its engine knows whether it is healthy. What is not said is as both engines have it.
+fn patience(check: Option<&HealthConfig>) -> (Duration, Duration) {
+    let said = |nanos: Option<i64>| nanos.and_then(|nanos| u64::try_from(nanos).ok());
+    let time = |nanos, default| match said(nanos) {
+        None | Some(0) => Duration::from_secs(default),
+        Some(nanos) => Duration::from_nanos(nanos),
+    };
+    let Some(check) = check else { return (Duration::ZERO, Duration::ZERO) };
+    let tries = said(check.retries).filter(|tries| *tries > 0).unwrap_or(3);
+    let tries = u32::try_from(tries).unwrap_or(u32::MAX);
+    let once = time(check.interval, 30).saturating_add(time(check.timeout, 30));
+    let start_period = time(check.start_period, 0);
+    // One may have begun just before the period ended.
+    let checks = once.saturating_mul(tries.saturating_add(1));
+    (start_period, start_period.saturating_add(checks))
+}
+
+/// Engines put a slash before a name.
+fn without_slash(name: &str) -> String {
+    name.trim_start_matches('/').to_owned()
+}
+
+/// Compose and podman-compose use the same labels; older ones do not say what depends on what.
+fn compose(labels: &HashMap<String, String>) -> Option<Compose> {
+    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
+    Some(Compose::new(label("project")?, label("service")?, label("depends_on")))
+}
+
+/// The containers that must be there before it: whose namespaces it shares, whose volumes it takes,
+/// and those it is linked to.
+fn joins(host: &HostConfig) -> Vec<String> {
+    let modes = [&host.network_mode, &host.ipc_mode, &host.pid_mode];
+    let shared = modes.into_iter().filter_map(|mode| mode.as_deref()?.strip_prefix("container:"));
+    let first = |text: &String| without_slash(text.split(':').next().unwrap_or_default());
+    let volumes = host.volumes_from.iter().flatten().map(first);
+    let links = host.links.iter().flatten().map(first);
+    shared.map(str::to_owned).chain(volumes).chain(links).collect()
+}
+
+fn policy(name: Option<RestartPolicyNameEnum>) -> Policy {
+    match name {
+        None | Some(RestartPolicyNameEnum::EMPTY | RestartPolicyNameEnum::NO) => Policy::No,
+        Some(RestartPolicyNameEnum::ON_FAILURE) => Policy::OnFailure,
+        Some(RestartPolicyNameEnum::UNLESS_STOPPED) => Policy::UnlessStopped,
+        Some(RestartPolicyNameEnum::ALWAYS) => Policy::Always,
+    }
+}
+
+fn health(state: &ContainerState) -> Health {
+    match state.health.as_ref().and_then(|health| health.status) {
+        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
+        Some(HealthStatusEnum::STARTING) => Health::Starting,
+        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
+        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use lockkeeper_core::workloads::{
+        container::Until,
+        restore_policy::{Restore, RestorePolicy},
+    };
+
+    use super::*;
+
+    /// What an engine says about a container, as far as it matters here.
+    fn inspected(text: &str) -> Container {
+        container(Engine::Docker, serde_json::from_str(text).unwrap())
+    }
+
+    #[test]
+    fn labels_say_what_a_container_depends_on_and_wishes() {
+        let web = inspected(
+            r#"{"Id":"0a1b","Name":"/shop-web-1","State":{"Status":"running","Running":true},
+            "Config":{"Image":"web","Labels":{"lockkeeper.restore":"best-effort",
+            "com.docker.compose.project":"shop","com.docker.compose.service":"web",
+            "com.docker.compose.depends_on":"db:service_healthy:false"}}}"#,
+        );
+        assert_eq!((web.name.as_str(), web.id.as_str()), ("shop-web-1", "0a1b"));
+        assert_eq!(web.restore_policy.restore(), Restore::BestEffort);
+        let compose = web.compose.unwrap();
+        assert_eq!((compose.project.as_str(), compose.service.as_str()), ("shop", "web"));
+        assert_eq!(compose.depends_on[0].until, Until::Healthy);
+        let plain = inspected(r#"{"Name":"plain","Config":{}}"#);
+        assert!(
+            plain.compose.is_none()
+                && plain.joins.is_empty()
+                && plain.restore_policy == RestorePolicy::default()
+        );
+    }
+
+    #[test]
+    fn what_a_container_shares_with_others_is_found() {
+        let joined = inspected(
+            r#"{"Name":"/b","HostConfig":{"NetworkMode":"container:0a1b","IpcMode":"private",
+            "PidMode":"container:pid-of","VolumesFrom":["data:ro"],"Links":["/db:/b/database"]}}"#,
+        );
+        assert_eq!(joined.joins, ["0a1b", "pid-of", "data", "db"]);
+        let own = inspected(r#"{"Name":"/b","HostConfig":{"NetworkMode":"bridge","Links":null}}"#);
+        assert!(own.joins.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_container_that_is_just_ending_is_looked_at_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let asked = crate::fake::serve(&socket, |request| {
+            static LOOKS: AtomicUsize = AtomicUsize::new(0);
+            if request.contains("/version") {
+                Some((200, r#"{"ApiVersion":"1.41"}"#))
+            } else if LOOKS.fetch_add(1, Ordering::Relaxed) < 4 {
+                Some((200, r#"{"Name":"/web","State":{"Status":"stopped"}}"#))
+            } else {
+                Some((200, r#"{"Name":"/web","State":{"Status":"exited","ExitCode":7}}"#))
+            }
+        });
+        let client = Client::connect(Engine::Podman, &socket).await.unwrap();
+        let seen = client.inspect("web").await.unwrap().unwrap();
+        assert_eq!((seen.status.as_str(), seen.exit_code), ("exited", 7));
+        // Each look that Docker's client cannot read is made a second time.
+        assert_eq!(asked.lock().unwrap().iter().filter(|line| line.contains("/web/")).count(), 5);
+    }
+
+    #[tokio::test]
+    async fn podmans_own_words_are_understood() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let _asked = crate::fake::serve(&socket, |request| {
+            Some((
+                200,
+                match request {
+                    line if line.contains("/version") => r#"{"ApiVersion":"1.41"}"#,
+                    line if line.contains("/containers/json?") && line.contains("exited") => {
+                        r#"[{"Names":["/left"],"State":"stopped"}]"#
+                    }
+                    line if line.contains("/left/") => {
+                        r#"{"Name":"/left","State":{"Status":"stopped","Health":{"Status":"stopped"}}}"#
+                    }
+                    _ => {
+                        r#"{"Name":"/web","State":{"Status":"running","Running":true,"Health":{"Status":"reset"}}}"#
+                    }
+                },
+            ))
+        });
+        let client = Client::connect(Engine::Podman, &socket).await.unwrap();
+        let web = client.inspect("web").await.unwrap().unwrap();
+        assert!(web.running && web.health == Health::Starting, "{web:?}");
+        let left = client.inspect("left").await.unwrap().unwrap();
+        assert!(!left.running && left.status == "exited", "{left:?}");
+        let stopped = Stopped { engine: Engine::Podman, name: "left".to_owned() };
+        assert_eq!(client.stopped().await.unwrap(), [stopped]);
+    }
+
+    #[tokio::test]
+    async fn an_engine_that_hangs_is_waited_for_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let asked = crate::fake::serve(&socket, |request| {
+            if request.contains("/version") {
+                Some((200, r#"{"ApiVersion":"1.41"}"#))
+            } else if request.contains("/containers/gone/") {
+                Some((404, r#"{"message":"no such container"}"#))
+            } else if request.contains("/containers/good/") {
+                Some((200, r#"{"Name":"/good","Config":{}}"#))
+            } else {
+                None
+            }
+        });
+        let client = Client::connect(Engine::Docker, &socket).await.unwrap();
+        let seen = client.inspect_all(&["gone", "good"]).await.unwrap();
+        assert_eq!(seen.into_iter().map(|c| c.name).collect::<Vec<_>>(), ["good"]);
+        let client = Client { api: client.api.with_timeout(Duration::from_millis(500)), ..client };
+        let error = client.inspect_all(&["a", "b", "c"]).await.unwrap_err();
+        assert!(error.to_string().contains("inspect a"), "{error}");
+        let asked = asked.lock().unwrap();
+        assert!(!asked.iter().any(|line| line.contains("/containers/b/")), "{asked:?}");
+    }
+}

@@ -1,0 +1,21 @@
+//! Reads os-release(5).
+
+use std::{fs, path::Path};
+
+use lockkeeper_core::packages::choice::Distribution;
+
+use super::layout::Layout;
+
+/// This machine's distribution.
+#[must_use]
+pub fn this_distribution() -> Distribution {
+    distribution(&Layout::system(Path::new("/nonexistent")))
+}
+
+/// What runs there, by the places of os-release(5).
+#[must_use]
+pub fn distribution(layout: &Layout) -> Distribution {
+    let read = |path| fs::read_to_string(layout.at(path)).ok();
+    let text = read("etc/os-release").or_else(|| read("usr/lib/os-release"));
+    Distribution::parse(&text.unwrap_or_default())
+}

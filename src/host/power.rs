@@ -1,0 +1,112 @@
+//! The power supply, as the kernel says it in `/sys/class/power_supply`.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::workloads::health::Evidence;
+
+/// Where the kernel lists what supplies the machine.
+pub const SUPPLIES: &str = "/sys/class/power_supply";
+
+/// *Yes*: the machine runs on battery, which is: nothing that supplies it is plugged in, and a battery of
+/// its own is discharging. A machine without a battery does not. Batteries of mice and the like
+/// (`scope` is `Device`) do not count.
+#[must_use]
+pub fn on_battery(supplies: &Path) -> Evidence {
+    match discharging(supplies) {
+        Ok(Some(name)) => Evidence::Yes { reasons: vec![format!("{name} is discharging")] },
+        Ok(None) => Evidence::No,
+        Err(error) => Evidence::Unknown { why: format!("{}: {error}", supplies.display()) },
+    }
+}
+
+/// The battery that the machine runs on, if it does.
+fn discharging(supplies: &Path) -> io::Result<Option<String>> {
+    let mut found = None;
+    for supply in list(supplies)? {
+        let says = |name: &str| attribute(&supply.join(name));
+        if says("scope")?.as_deref() == Some("Device") {
+            continue;
+        }
+        let is_battery = matches!(says("type")?.as_deref(), Some("Battery" | "UPS"));
+        if is_battery && says("status")?.as_deref() == Some("Discharging") {
+            let name = supply.file_name().unwrap_or_default().to_string_lossy();
+            found.get_or_insert(name.into_owned());
+        } else if !is_battery && says("online")?.is_some_and(|online| online != "0") {
+            return Ok(None);
+        }
+    }
+    Ok(found)
+}
+
+/// Each supply, in the order of names.
+fn list(supplies: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(supplies) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut all =
+        entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
+    all.sort();
+    Ok(all)
+}
+
+/// What a file of one line says; `None` where there is none, or the supply has just gone.
+fn attribute(path: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text.trim_end().to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        // The kernel's word for what has gone, or says nothing now.
+        Err(error) if matches!(error.raw_os_error(), Some(19 | 61)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen(files: &[(&str, &str)]) -> Evidence {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = dir.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{text}\n")).unwrap();
+        }
+        on_battery(dir.path())
+    }
+
+    #[test]
+    fn a_machine_runs_on_battery_when_one_discharges_and_nothing_is_plugged_in() {
+        let battery = [("BAT0/type", "Battery"), ("BAT0/status", "Discharging")];
+        let yes = Evidence::Yes { reasons: vec!["BAT0 is discharging".to_owned()] };
+        assert_eq!(seen(&battery), yes);
+        let with = |more: &[(&'static str, &'static str)]| seen(&[&battery[..], more].concat());
+        assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "0")]), yes);
+        assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "1")]), Evidence::No);
+        assert_eq!(with(&[("ucsi/type", "USB"), ("ucsi/online", "1")]), Evidence::No);
+        let ups = [("ups/type", "UPS"), ("ups/status", "Discharging")];
+        assert!(matches!(seen(&ups), Evidence::Yes { .. }));
+    }
+
+    #[test]
+    fn a_machine_without_a_battery_of_its_own_runs_on_mains() {
+        assert_eq!(on_battery(Path::new("/nowhere/power_supply")), Evidence::No);
+        assert_eq!(seen(&[]), Evidence::No);
+        assert_eq!(seen(&[("AC/type", "Mains"), ("AC/online", "0")]), Evidence::No);
+        let mouse =
+            [("hid/type", "Battery"), ("hid/status", "Discharging"), ("hid/scope", "Device")];
+        assert_eq!(seen(&mouse), Evidence::No);
+        for status in ["Charging", "Full", "Not charging", "Unknown"] {
+            assert_eq!(seen(&[("BAT0/type", "Battery"), ("BAT0/status", status)]), Evidence::No);
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_not_known() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(matches!(on_battery(file.path()), Evidence::Unknown { .. }));
+    }
+}

@@ -1,0 +1,101 @@
+//! Reads `/proc` for processes that delay an update. Any user can choose the command line of their own
+//! processes and lock any file that they may read, so the owner of a process is checked, too.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::workloads::{work::Process, wrapped};
+
+use super::accounts::Credentials;
+use crate::boot;
+
+/// Ticks a second in which the kernel tells times (`USER_HZ`): 100 on all but Alpha and Itanium.
+const HERTZ: u64 = 100;
+
+/// No more of a command line is read.
+const MAX_COMMAND_BYTES: u64 = 64 << 10;
+
+/// The Compose commands that are changing containers now, of the users that `trusted` accepts.
+pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Process>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        let folder = entry?.path();
+        let mut command = Vec::new();
+        let read = File::open(folder.join("cmdline"))
+            .and_then(|file| file.take(MAX_COMMAND_BYTES).read_to_end(&mut command));
+        if read.is_err() {
+            continue;
+        }
+        let command: Vec<String> = command
+            .split(|byte| *byte == 0)
+            .filter(|word| !word.is_empty())
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect();
+        if wrapped::deploys(&command)
+            && Credentials::of_process(&folder).is_some_and(|user| trusted(&user))
+            && let Some(started) = started(&folder)?
+        {
+            found.push(Process { command, started });
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a process of root holds a flock(2) on the file that `file` has open.
+///
+/// `/proc/locks` cannot tell: it names the process that took the lock, and in a shell script that is a
+/// `flock` command that has ended.
+pub fn is_flocked_by_root(file: &File) -> io::Result<bool> {
+    let file = file.metadata()?;
+    let holds_lock = |process: &Path| {
+        let mut descriptors = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+        descriptors.any(|descriptor| {
+            let info = fs::read_to_string(process.join("fdinfo").join(descriptor.file_name()));
+            // Only locked files are examined: stat(2) may hang on a dead network mount.
+            info.is_ok_and(|info| info.contains(" FLOCK "))
+                && fs::metadata(descriptor.path())
+                    .is_ok_and(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
+        })
+    };
+    let mut processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
+    Ok(processes.any(|process| {
+        Credentials::of_process(&process).is_some_and(|user| user.uid == 0) && holds_lock(&process)
+    }))
+}
+
+fn started(folder: &Path) -> io::Result<Option<Timestamp>> {
+    let Ok(text) = fs::read_to_string(folder.join("stat")) else { return Ok(None) };
+    let Some(ticks) = ticks(&text) else { return Ok(None) };
+    let after = SignedDuration::from_secs(i64::try_from(ticks / HERTZ).unwrap_or(i64::MAX));
+    let kernel = Timestamp::from_second(boot::kernel_started()?).map_err(io::Error::other)?;
+    Ok(kernel.checked_add(after).ok())
+}
+
+/// When it was started, in ticks since the kernel was: the 22nd value. The second may have spaces.
+fn ticks(stat: &str) -> Option<u64> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock;
+
+    #[test]
+    fn the_start_of_a_process_is_found_whatever_its_name() {
+        let stat = "77 (a b) c) S 1 77 77 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 4242 9 9";
+        assert_eq!(ticks(stat), Some(4242));
+        assert_eq!(ticks("77 (short) S 1"), None);
+        let own = started(Path::new("/proc/self")).unwrap().unwrap();
+        let age = clock::wall().duration_since(own);
+        assert!(
+            age > -SignedDuration::from_secs(2) && age < SignedDuration::from_hours(1),
+            "{age}"
+        );
+    }
+}

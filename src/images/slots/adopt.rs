@@ -1,0 +1,321 @@
+//! Making an ordinary installation ready for slots, and undoing that.
+
+use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
+
+use lockkeeper_boot::boot_loader::choices::{Choice, Choices};
+use lockkeeper_core::images::{self, Name, SlotState, Starter};
+use lockkeeper_host::command::Command;
+
+use super::{
+    SlotError, Slots,
+    files::{FILES, IN_INITRD, MENU, SAVED_ENTRY, default_of, put},
+    kernel::release,
+    obstacles,
+};
+use crate::storage::Adopted;
+
+/// Where the package has what is put into place.
+const OURS: &str = "/usr/share/lockkeeper/slots";
+const DEFAULTS: &str = "/etc/default/grub.d/zz-lockkeeper-slots.cfg";
+const SAVED: &str = "# Written by `rebootctl slots adopt`: a confirmed slot is kept in grubenv.\nGRUB_DEFAULT=saved\n";
+
+impl Slots {
+    /// What [`adopt`](Self::adopt) would change, a line each, once it is known that it can.
+    pub async fn plan(&self) -> Result<String, SlotError> {
+        let starter = self.fits().await?;
+        let mut lines = vec!["This would be changed, and nothing else:".to_owned()];
+        for (_, path, what) in self.files() {
+            lines.push(format!("  {path} is written: {what}"));
+        }
+        lines.push(
+            "  the initrd of the running kernel is recreated (update-initramfs -u)".to_owned(),
+        );
+        if self.has_grub() {
+            lines.push(format!(
+                "  {DEFAULTS} is written: GRUB_DEFAULT=saved; the default entry stays what it is"
+            ));
+            lines.push("  GRUB's menu is recreated (update-grub)".to_owned());
+        }
+        lines.push("  /.slots is for root only, and made if it is not there".to_owned());
+        if starter == Starter::Kexec {
+            let how =
+                "Slots will be tried by kexec, since GRUB writes nothing where its variables are.";
+            lines.push(how.to_owned());
+        }
+        lines.push(
+            "`rebootctl slots adopt --yes` does it, `rebootctl slots abandon` undoes it."
+                .to_owned(),
+        );
+        Ok(lines.join("\n"))
+    }
+
+    /// GRUB starts the machine, and not systemd-boot.
+    fn has_grub(&self) -> bool {
+        matches!(self.place.choices(), Choices::Grub(_))
+    }
+
+    fn files(&self) -> &'static [(&'static str, &'static str, &'static str)] {
+        if self.has_grub() { &FILES } else { &FILES[..IN_INITRD.len()] }
+    }
+
+    /// Who can start slots here, if the machine may have some.
+    async fn fits(&self) -> Result<Starter, SlotError> {
+        obstacles::starter(&self.layout).await.map_err(|against| {
+            let why = against.join("; ");
+            SlotError::refused(format!("this machine cannot have slots: {why}"))
+        })
+    }
+
+    /// Makes the machine ready. May be run again after it was cut off, and after the package has brought
+    /// other files.
+    pub async fn adopt(&self) -> Result<String, SlotError> {
+        let before = self.place.adopted()?;
+        if let Some(name) = self.here()?.running {
+            let why = format!("the machine runs slot {name}: adopt is for its own system");
+            return Err(SlotError::refused(why));
+        }
+        let is_complete = before.as_ref().is_some_and(|adopted| adopted.complete);
+        if is_complete && self.moved()?.is_none() && self.outdated()?.is_none() {
+            return Ok("this machine is ready for slots already".to_owned());
+        }
+        let starter = self.fits().await?;
+        self.free_of_trials()?;
+        let top = self.place.top();
+        fs::create_dir_all(top).map_err(SlotError::io("make /.slots"))?;
+        fs::set_permissions(top, fs::Permissions::from_mode(0o700))
+            .map_err(SlotError::io("close /.slots"))?;
+        let saved = match before {
+            Some(adopted) => adopted.saved_entry,
+            None => self.saved_entry()?,
+        };
+        let _lock = self.alone()?;
+        let places = self.place.settle().map_err(SlotError::io("make the places of slots"))?;
+        let note = Adopted::begun(saved, starter, places);
+        self.place.adopt(&note)?;
+        // A slot that was confirmed before all of that is renewed stays the default.
+        let kept = match self.here()?.default {
+            Some(name) => self.place.found(name)?.good,
+            None => false,
+        };
+        if !kept {
+            self.choose(&[(Choice::Default, &note.saved_entry)])?;
+        }
+        for (ours, path, _) in self.files() {
+            let text = fs::read(Path::new(OURS).join(ours))
+                .map_err(SlotError::io(format!("read {ours}")))?;
+            put(Path::new(path), &text, 0o755)?;
+        }
+        if self.has_grub() {
+            put(Path::new(DEFAULTS), SAVED.as_bytes(), 0o644)?;
+        }
+        self.remake(&release()).await?;
+        if self.has_grub() {
+            let menu = menu()?;
+            if Name::ALL.iter().any(|name| !menu.contains(&name.entry()))
+                || default_of(&menu) != Some(SAVED_ENTRY)
+            {
+                return Err(SlotError::refused(
+                    "GRUB's menu does not have what it should: see rebootctl slots abandon",
+                ));
+            }
+        }
+        self.give_sums()?;
+        self.place.adopt(&Adopted { complete: true, ..note })?;
+        Ok("this machine is ready for slots".to_owned())
+    }
+
+    /// A slot that was confirmed when GRUB did not ask for sums is one that it starts.
+    fn give_sums(&self) -> Result<(), SlotError> {
+        let (_, standings, records) = self.all()?;
+        for ((name, standing), record) in standings.into_iter().zip(records) {
+            if let (SlotState::Good, Some(record)) = (standing, record) {
+                let sums = self.place.write_sums(name, &record);
+                sums.map_err(SlotError::io("write the sums for GRUB"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Undoes [`adopt`](Self::adopt), also one that was cut off; slots are removed with all that is in
+    /// them.
+    pub async fn abandon(&self) -> Result<String, SlotError> {
+        let Some(adopted) = self.place.adopted()? else {
+            return Err(SlotError::refused(
+                "this machine is not ready for slots, so there is nothing to undo",
+            ));
+        };
+        let _lock = self.alone()?;
+        self.free_of_trials()?;
+        images::may_abandon(&self.here()?).map_err(SlotError::Refused)?;
+        self.place.adopt(&Adopted { complete: false, ..adopted.clone() })?;
+        let own = (Choice::Default, &*adopted.saved_entry);
+        self.choose(&[(Choice::Once, ""), (Choice::Damaged, ""), own])?;
+        self.take_from_loader()?;
+        let paths = FILES.iter().map(|(_, path, _)| *path).chain([DEFAULTS]);
+        for path in paths {
+            match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(SlotError::io(format!("remove {path}"))(error));
+                }
+                _ => {}
+            }
+        }
+        // Newer kernels have brought initrds of their own since.
+        self.remake("all").await?;
+        self.place.clear().map_err(SlotError::io("remove /.slots"))?;
+        Ok("slots are gone; the initrd and the loader's menu are recreated without them".to_owned())
+    }
+
+    /// What the default entry is to stay.
+    fn saved_entry(&self) -> Result<String, SlotError> {
+        let choices = self.place.choices();
+        let saved = choices.get(Choice::Default);
+        let saved = saved.map_err(SlotError::io(format!("read {choices}")))?;
+        match choices {
+            Choices::Grub(_) => Ok(remembered(&menu()?, saved)),
+            Choices::SystemdBoot(_) if Name::of_entry(&saved).is_some() => Ok(String::new()),
+            Choices::SystemdBoot(_) => Ok(saved),
+        }
+    }
+
+    /// A slot whose place is in another file system than when the machine was made ready.
+    fn moved(&self) -> Result<Option<Name>, SlotError> {
+        let Some(Adopted { places, .. }) = self.place.adopted()? else { return Ok(None) };
+        for (name, known) in Name::ALL.into_iter().zip(places) {
+            let found = self.place.file_system(name);
+            if found.map_err(SlotError::io(format!("look at the place of slot {name}")))? != known {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Each of our files is in place as the machine's own package has it, and the slots are where the loader looks
+    /// for them.
+    pub(super) fn is_up_to_date(&self) -> Result<(), SlotError> {
+        if let Some(name) = self.moved()? {
+            let place = self.place.home(name);
+            return Err(SlotError::refused(format!(
+                "{} is in another file system than it was: mount its own, or run rebootctl slots adopt again, in the \
+                 machine's own system",
+                place.display()
+            )));
+        }
+        match self.outdated()? {
+            None => Ok(()),
+            Some(path) => Err(SlotError::refused(format!(
+                "{path} is not what the package has: run rebootctl slots adopt again, in the machine's own system"
+            ))),
+        }
+    }
+
+    /// The first of our files that is not what the package has.
+    fn outdated(&self) -> Result<Option<&'static str>, SlotError> {
+        let read = |path: &Path| match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        };
+        let installed =
+            |path: &str| read(&self.place.own(path)).map_err(SlotError::io(format!("read {path}")));
+        for (ours, path, _) in self.files() {
+            if installed(path)? != installed(&format!("{OURS}/{ours}"))? {
+                return Ok(Some(path));
+            }
+        }
+        if !self.has_grub() {
+            return Ok(None);
+        }
+        let defaults = installed(DEFAULTS)?;
+        Ok((defaults.as_deref() != Some(SAVED.as_bytes())).then_some(DEFAULTS))
+    }
+
+    /// Initrd and menu, by the distribution's own programs. `kernel`: a release, or `all`.
+    async fn remake(&self, kernel: &str) -> Result<(), SlotError> {
+        Command::new("update-initramfs").args(["-u", "-k", kernel]).output().await?;
+        if self.has_grub() {
+            Command::new("update-grub").output().await?;
+        }
+        // GRUB reads the disk as it is, without the file system's journal.
+        Command::new("sync").output().await?;
+        Ok(())
+    }
+}
+
+/// What was saved is the default entry, unless the menu has a fixed one, or it is one of ours from a time
+/// before.
+fn remembered(menu: &str, saved: String) -> String {
+    match default_of(menu) {
+        Some(SAVED_ENTRY) if Name::of_entry(&saved).is_none() => saved,
+        _ => String::new(),
+    }
+}
+
+fn menu() -> Result<String, SlotError> {
+    fs::read_to_string(MENU).map_err(SlotError::io(format!("read {MENU}")))
+}
+
+/// What a machine that is ready has, for tests.
+#[cfg(test)]
+pub(super) fn settle(place: &crate::storage::Place) {
+    fs::write(place.own(DEFAULTS), SAVED).unwrap();
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkeeper_config::settings::Settings;
+    use lockkeeper_host::layout::Layout;
+
+    use super::*;
+    use crate::storage::Place;
+
+    #[test]
+    fn the_default_of_a_menu_is_what_it_says_once() {
+        let menu = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
+        assert_eq!(default_of(menu), Some("0"));
+        let saved = menu.replace("set default=\"0\"", "set default=\"${saved_entry}\"");
+        assert_eq!(default_of(&saved), Some("${saved_entry}"));
+        assert_eq!(default_of(&format!("{menu}\nset default=\"1>2\"\n")), None);
+        assert_eq!(default_of("linux /vmlinuz\n"), None);
+    }
+
+    #[test]
+    fn what_is_in_place_is_compared_with_what_the_package_has() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path.trim_start_matches('/'));
+        let put = |path: &str, text: &str| put(&at(path), text.as_bytes(), 0o644).unwrap();
+        for (ours, path, _) in FILES {
+            put(&format!("{OURS}/{ours}"), ours);
+            put(path, ours);
+        }
+        put(DEFAULTS, SAVED);
+        let slots = Slots {
+            place: Place::below(dir.path()),
+            layout: Layout::system(dir.path()),
+            settings: Settings::default().slots,
+        };
+        slots.is_up_to_date().unwrap();
+        fs::create_dir(slots.place.top()).unwrap();
+        let [a, b] = slots.place.settle().unwrap();
+        let adopted = |places| Adopted::begun(String::new(), Starter::default(), places);
+        slots.place.adopt(&adopted([a, b + 1])).unwrap();
+        let why = slots.is_up_to_date().unwrap_err().to_string();
+        assert!(why.contains(".slots/b is in another file system"), "{why}");
+        slots.place.adopt(&adopted([a, b])).unwrap();
+        slots.is_up_to_date().unwrap();
+        put(&format!("{OURS}/initramfs-script"), "newer");
+        let why = slots.is_up_to_date().unwrap_err().to_string();
+        assert!(why.contains("local-bottom") && why.contains("adopt again"), "{why}");
+        put(FILES[1].1, "newer");
+        fs::remove_file(at(DEFAULTS)).unwrap();
+        assert_eq!(slots.outdated().unwrap(), Some(DEFAULTS));
+    }
+
+    #[test]
+    fn a_default_entry_is_remembered_unless_it_is_ours() {
+        let fixed = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
+        let menu = fixed.replace("set default=\"0\"", "set default=\"${saved_entry}\"");
+        assert_eq!(remembered(&menu, "1>2".to_owned()), "1>2");
+        assert_eq!(remembered(&menu, Name::A.entry()), "");
+        assert_eq!(remembered(fixed, "1>2".to_owned()), "");
+    }
+}

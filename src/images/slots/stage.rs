@@ -1,0 +1,116 @@
+//! An image into the slot that is free: verified on its way in and out of the disk, given what carries
+//! over, and published by one rename.
+
+use std::{fs, path::Path};
+
+use lockkeeper_core::images::{Here, Name, Record};
+use lockkeeper_host::state_file;
+
+use super::{
+    SlotError, Slots, carry,
+    kernel::{Start, length},
+    room::room,
+};
+use crate::storage::{image, tree::Tree};
+
+/// Without these no image is a system for a slot.
+const NEEDED: [&str; 3] = ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
+
+impl Slots {
+    /// Stages an EROFS file with this SHA-256 (hex). `again`: also one that was bad.
+    pub async fn stage(&self, file: &Path, sha256: &str, again: bool) -> Result<String, SlotError> {
+        let _lock = self.lock()?;
+        self.free_of_trials()?;
+        self.is_up_to_date()?;
+        let (here, standings, records) = self.all()?;
+        let name = self.vacant(&here, &standings, &records)?;
+        let sha256 = sha256.to_ascii_lowercase();
+        if !again && self.place.is_denied(&sha256)? {
+            let why = "this image was tried, and was bad; --again stages it all the same";
+            return Err(SlotError::refused(why));
+        }
+        room(&self.place.home(name), length(file)?)?;
+        let failed =
+            |what: &str| SlotError::io(format!("{what} {}", self.place.partial(name).display()));
+        let partial = self.place.begin(name).map_err(failed("make"))?;
+        let copied = image::copy(file, &partial.join("image.erofs"));
+        let digest = copied.map_err(SlotError::io(format!("copy {}", file.display())))?;
+        if digest != sha256 {
+            self.place.begin(name).map_err(failed("empty"))?;
+            let why = format!("{} has the SHA-256 {digest}, not {sha256}", file.display());
+            return Err(SlotError::refused(why));
+        }
+        self.complete(name, digest, &here).await
+    }
+
+    /// Makes a slot of the image that lies in its partial folder, and was read back from there.
+    pub(super) async fn complete(
+        &self,
+        name: Name,
+        digest: String,
+        here: &Here,
+    ) -> Result<String, SlotError> {
+        let partial = self.place.partial(name);
+        let failed = |what: &str| SlotError::io(format!("{what} {}", partial.display()));
+        let (version, start) = self.furnish(&partial, here).await?;
+        let record = Record {
+            schema: 1,
+            version,
+            size: length(&partial.join("image.erofs"))?,
+            image: digest,
+            kernel_release: start.release,
+            kernel: start.kernel,
+            initrd: start.initrd,
+        };
+        let share = self.settings.share.iter().map(|folder| format!("{folder}\n"));
+        let deadline = format!("{}\n", self.settings.deadline.as_secs());
+        fs::write(partial.join("share"), share.collect::<String>())
+            .map_err(failed("write into"))?;
+        fs::write(partial.join("deadline"), deadline).map_err(failed("write into"))?;
+        state_file::write(&partial.join("slot.json"), &record)?;
+        self.undamaged(name, here)?;
+        self.place.publish(name).map_err(failed("publish"))?;
+        let whose = if start.own { "its own kernel" } else { "this machine's kernel" };
+        let Record { version, kernel_release, .. } = record;
+        Ok(format!("version {version} is staged in slot {name}, with {whose} {kernel_release}"))
+    }
+
+    /// Looks whether there is a system for this machine in the image, carries over into it what is to be,
+    /// and gives it a kernel. Answers with its version as well.
+    async fn furnish(&self, partial: &Path, here: &Here) -> Result<(String, Start), SlotError> {
+        let place = partial.join("look");
+        fs::create_dir(&place).map_err(SlotError::io("make a folder to look into the image"))?;
+        let tree = Tree::mount(&partial.join("image.erofs"), &place).await?;
+        let done = self.fill(&tree, partial, here).await;
+        tree.unmount().await?;
+        fs::remove_dir(&place).map_err(SlotError::io("remove a folder"))?;
+        done
+    }
+
+    async fn fill(
+        &self,
+        tree: &Tree,
+        partial: &Path,
+        here: &Here,
+    ) -> Result<(String, Start), SlotError> {
+        let version = fits(tree)?;
+        carry::carry(&self.settings.carry, &partial.join("rw/upper"), tree).await?;
+        Ok((version, self.start(tree, partial, here).await?))
+    }
+}
+
+fn fits(tree: &Tree) -> Result<String, SlotError> {
+    let missing = NEEDED.into_iter().find(|path| !tree.has(path));
+    if let Some(path) = missing {
+        return Err(SlotError::refused(format!("the image has no {path}")));
+    }
+    let text =
+        tree.read("/usr/lib/os-release").map_err(SlotError::io("read the image's os-release"))?;
+    let text = text.unwrap_or_default();
+    let value = |key: &str| {
+        let mut lines = text.lines().filter_map(|line| line.split_once('='));
+        let found = lines.find(|(known, _)| *known == key);
+        found.map(|(_, value)| value.trim_matches(['"', '\'']).to_owned())
+    };
+    Ok(value("IMAGE_VERSION").or_else(|| value("VERSION_ID")).unwrap_or_default())
+}

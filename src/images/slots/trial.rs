@@ -1,0 +1,438 @@
+//! Images in the update cycle. Each of these verbs may be given again: power may have failed after any
+//! line of it.
+
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+
+use lockkeeper_boot::boot_loader::choices::Choice;
+use lockkeeper_core::images::{Name, Record, SlotState};
+use lockkeeper_host::layout::EXECUTOR_STATE;
+use lockkeeper_packages::plans::{self, Way};
+
+use super::{SlotError, Slots};
+
+/// A slot that an image lies in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Held {
+    /// Which.
+    pub name: Name,
+    /// What it is worth.
+    pub standing: SlotState,
+    /// It is what the machine runs.
+    pub runs: bool,
+    /// Its last try was begun by its initrd.
+    pub begun: bool,
+}
+
+impl Held {
+    /// May the cycle have the next boot try it? One that was bad is for people to judge.
+    fn may_be_tried(&self) -> bool {
+        !self.runs
+            && matches!(self.standing, SlotState::Staged | SlotState::Armed | SlotState::Good)
+    }
+}
+
+impl Slots {
+    /// The slot that an image lies in; of two, the one that says more of it.
+    pub fn held(&self, image: &str) -> Result<Option<Held>, SlotError> {
+        Ok(self.with_record(image)?.map(|(held, _)| held))
+    }
+
+    fn with_record(&self, image: &str) -> Result<Option<(Held, Record)>, SlotError> {
+        let (here, standings, records) = self.all()?;
+        let mut found = Vec::new();
+        for ((name, standing), record) in standings.into_iter().zip(records) {
+            let Some(record) = record.filter(|record| record.image == image) else { continue };
+            let slot = self.place.found(name)?;
+            // That of a good one is from before it was.
+            let begun = !slot.good && !slot.trail.is_empty();
+            let runs = here.running == Some(name);
+            found.push((Held { name, standing, runs, begun }, record));
+        }
+        found.sort_by_key(|(held, _)| match (held.runs, &held.standing) {
+            (true, _) => 0,
+            (_, SlotState::Armed) => 1,
+            (_, SlotState::Staged) => 2,
+            _ => 3,
+        });
+        Ok(found.into_iter().next())
+    }
+
+    /// Why the cycle cannot have an image tried, as far as can be seen without a change.
+    pub fn against(&self, image: &str) -> Result<Option<String>, SlotError> {
+        if !self.is_ready()? {
+            return Ok(Some(super::NOT_READY.to_owned()));
+        }
+        let Some(held) = self.held(image)? else {
+            return Ok(Some("its image is in no slot".to_owned()));
+        };
+        if !held.may_be_tried() {
+            let word = held.standing.word();
+            return Ok(Some(format!("slot {}, where its image is, is {word}", held.name)));
+        }
+        let once = self.here()?.once.filter(|other| *other != held.name);
+        if let Some(other) = once {
+            return Ok(Some(format!(
+                "slot {other} is tried in the next boot: rebootctl slots leave"
+            )));
+        }
+        if !self.remembers_for_all()? {
+            let why = "the slot that runs was staged by an earlier version: rebootctl slots leave, reboot, \
+                       and stage it again before";
+            return Ok(Some(why.to_owned()));
+        }
+        match self.free_of_updates().and_then(|()| self.is_up_to_date()) {
+            Err(SlotError::Refused(why)) => Ok(Some(why)),
+            Err(error) => Err(error),
+            Ok(()) => Ok(None),
+        }
+    }
+
+    /// Whoever changes slots by hand is waited for.
+    fn wait(&self) -> Result<std::fs::File, SlotError> {
+        self.place.wait_for_lock().map_err(SlotError::io("be the only one who changes slots"))
+    }
+
+    /// Is what we remember here the machine's, so that the system in another slot knows of it?
+    fn remembers_for_all(&self) -> Result<bool, SlotError> {
+        let own = self.place.own(EXECUTOR_STATE);
+        let look = |path: &Path| {
+            let found = fs::metadata(path).map(|data| (data.dev(), data.ino()));
+            found.map_err(SlotError::io(format!("look at {}", path.display())))
+        };
+        Ok(look(self.layout.state())? == look(&own)?)
+    }
+
+    /// Why packages must not be changed now: a slot is tried by the next boot, or is not confirmed.
+    pub fn against_packages(&self) -> Result<Option<String>, SlotError> {
+        if self.place.adopted()?.is_none() {
+            return Ok(None);
+        }
+        let (_, standings, _) = self.all()?;
+        let busy = |(_, standing): &&(Name, SlotState)| {
+            matches!(standing, SlotState::Armed | SlotState::Trying)
+        };
+        let found = standings.iter().find(busy);
+        Ok(found.map(|(name, standing)| format!("slot {name} is {}", standing.word())))
+    }
+
+    /// Leaves a slot to the update cycle, which tries it as it installs updates. Without a name: the one
+    /// slot that was staged and not tried yet.
+    pub fn offer(&self, name: Option<Name>) -> Result<String, SlotError> {
+        let _lock = self.lock()?;
+        self.free_of_trials()?;
+        let (_, standings, records) = self.all()?;
+        let staged: Vec<_> = standings
+            .iter()
+            .zip(records)
+            .filter(|((_, standing), _)| *standing == SlotState::Staged)
+            .filter(|((known, _), _)| name.is_none_or(|name| name == *known))
+            .collect();
+        let [((name, _), Some(record))] = &staged[..] else {
+            let why = "not exactly one such slot is staged and untried";
+            return Err(SlotError::refused(why));
+        };
+        self.place.offer(Some(&record.image))?;
+        self.flush()?;
+        Ok(format!(
+            "version {} in slot {name} is left to the update cycle, as soon as it checks: rebootctl check",
+            record.version
+        ))
+    }
+
+    /// Takes back what was left to the update cycle.
+    pub fn withdraw(&self) -> Result<String, SlotError> {
+        let _lock = self.lock()?;
+        self.free_of_trials()?;
+        self.place.offer(None)?;
+        Ok("nothing is left to the update cycle".to_owned())
+    }
+
+    /// What is left to the update cycle, and was not tried yet.
+    pub fn offered(&self) -> Result<Option<(Name, Record)>, SlotError> {
+        let Some(image) = self.place.offered()? else { return Ok(None) };
+        let found = self.with_record(&image)?.filter(|(held, _)| {
+            !held.runs && matches!(held.standing, SlotState::Staged | SlotState::Armed)
+        });
+        Ok(found.map(|(held, record)| (held.name, record)))
+    }
+
+    /// Whether somebody has left this image to the update cycle.
+    pub fn is_offered(&self, image: &str) -> Result<bool, SlotError> {
+        Ok(self.place.offered()?.as_deref() == Some(image))
+    }
+
+    /// Has the next boot try an image. `more`: so long, beyond what a boot has, its health is looked at.
+    pub(crate) fn try_image(&self, image: &str, more: Duration) -> Result<String, SlotError> {
+        let _lock = self.wait()?;
+        if let Some(why) = self.against(image)? {
+            return Err(SlotError::Refused(why));
+        }
+        let gone = || SlotError::refused("its image is in no slot");
+        let (held, record) = self.with_record(image)?.ok_or_else(gone)?;
+        self.arm_slot(held.name, &record, &self.here()?, self.settings.deadline + more)?;
+        Ok(format!("the next boot tries slot {}", held.name))
+    }
+
+    /// No boot tries an image any more. A try that no initrd has begun was none.
+    pub fn take_back(&self, image: &str) -> Result<String, SlotError> {
+        if self.place.adopted()?.is_none() {
+            return Ok("there are no slots".to_owned());
+        }
+        let _lock = self.wait()?;
+        self.disarm(image)?;
+        self.flush()?;
+        if let Some(held) = self.held(image)?
+            && !held.runs
+        {
+            self.forget_unbegun(held.name)?;
+        }
+        Ok("the next boot is an ordinary one".to_owned())
+    }
+
+    /// Forgets the try of a slot that was armed and not started. The loader was told before not to.
+    pub(super) fn forget_unbegun(&self, name: Name) -> Result<(), SlotError> {
+        if self.place.found(name)?.trail.is_empty() {
+            self.place.forget_try(name)?;
+        }
+        Ok(())
+    }
+
+    fn disarm(&self, image: &str) -> Result<(), SlotError> {
+        let Some(once) = self.here()?.once else { return Ok(()) };
+        let record = self.place.found(once)?.record;
+        if record.is_none_or(|record| record.image == image) {
+            self.choose(&[(Choice::Once, "")])?;
+        }
+        Ok(())
+    }
+
+    /// The image that runs becomes what the machine starts.
+    pub(crate) fn keep_image(&self, image: &str) -> Result<String, SlotError> {
+        let _lock = self.wait()?;
+        let held = self.held(image)?.filter(|held| held.runs);
+        let held = held.ok_or_else(|| SlotError::refused("another system runs"))?;
+        self.keep(held.name)?;
+        self.flush()?;
+        Ok(format!("slot {} is good, and the default from now on", held.name))
+    }
+
+    /// An image is left with the next boot, and is bad from then on.
+    pub fn give_up(&self, image: &str) -> Result<String, SlotError> {
+        let Some(adopted) = self.place.adopted()? else {
+            return Ok("there are no slots".to_owned());
+        };
+        let _lock = self.wait()?;
+        self.disarm(image)?;
+        if let Some(held) = self.held(image)? {
+            // Where its confirmation was cut off, or came to nothing after all.
+            if self.here()?.default == Some(held.name) {
+                let before = self.good_before(held.name)?.map(|before| self.entry(before));
+                let entry = before.unwrap_or(adopted.saved_entry);
+                self.choose(&[(Choice::Default, &*entry)])?;
+            }
+            self.mark_good(held.name, false)?;
+        }
+        self.forget_offer(image)?;
+        self.flush()?;
+        Ok("the next boot starts the system from before".to_owned())
+    }
+
+    /// The slot that was the default before this one, if it is good.
+    fn good_before(&self, name: Name) -> Result<Option<Name>, SlotError> {
+        let Some(before) = self.place.default_before()?.filter(|before| *before != name) else {
+            return Ok(None);
+        };
+        let (_, standings, _) = self.all()?;
+        Ok(standings.contains(&(before, SlotState::Good)).then_some(before))
+    }
+
+    /// An image that was bad may be tried again.
+    pub fn forgive(&self, image: &str) -> Result<String, SlotError> {
+        if self.place.adopted()?.is_none() {
+            self.forget_plans(image)?;
+            return Ok("there are no slots".to_owned());
+        }
+        let _lock = self.wait()?;
+        self.place.forgive(image)?;
+        for name in Name::ALL {
+            let is_it = self.place.found(name)?.record.is_some_and(|record| record.image == image);
+            if is_it && self.here()?.running != Some(name) {
+                self.place.forget_try(name)?;
+            }
+        }
+        self.forget_plans(image)?;
+        Ok("it may be tried again".to_owned())
+    }
+
+    /// Whoever tries an image by hand, or again, means to: what came of it in the cycle counts no more.
+    pub(super) fn forget_plans(&self, image: &str) -> Result<(), SlotError> {
+        for id in plans::systems(&self.layout)? {
+            if plans::load(&self.layout, &id)?.image.is_some_and(|known| known.sha256 == image) {
+                plans::forget_result(&self.layout, &id, Way::There)?;
+                plans::forget_result(&self.layout, &id, Way::Back)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_offer(&self, image: &str) -> Result<(), SlotError> {
+        if self.place.offered()?.as_deref() == Some(image) {
+            self.place.offer(None)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkeeper_core::images::Starter;
+
+    use super::{super::lab::Lab, *};
+
+    const MORE: Duration = Duration::from_secs(100);
+
+    fn lab() -> (Lab, String) {
+        let lab = Lab::new();
+        let image = lab.stage(Name::A, "a");
+        (lab, image)
+    }
+
+    fn standing(lab: &Lab, image: &str) -> SlotState {
+        lab.slots().held(image).unwrap().unwrap().standing
+    }
+
+    #[test]
+    fn an_image_left_to_the_cycle_is_tried_and_kept() {
+        let (lab, aa) = lab();
+        assert_eq!(lab.slots().offered().unwrap(), None);
+        lab.slots().offer(None).unwrap();
+        assert_eq!(lab.slots().offered().unwrap().unwrap().1.image, aa);
+        assert_eq!(lab.slots().look().unwrap().offered, Some(Name::A));
+        for _ in 0..2 {
+            lab.slots().try_image(&aa, MORE).unwrap();
+            assert_eq!(standing(&lab, &aa), SlotState::Armed);
+        }
+        let deadline = std::fs::read_to_string(lab.place().folder(Name::A).join("deadline"));
+        assert_eq!(deadline.unwrap(), "700\n");
+        lab.boots(Some(Name::A));
+        assert_eq!(
+            (standing(&lab, &aa), lab.slots().offered().unwrap()),
+            (SlotState::Trying, None)
+        );
+        for _ in 0..2 {
+            lab.slots().keep_image(&aa).unwrap();
+            assert_eq!(standing(&lab, &aa), SlotState::Good);
+        }
+        assert_eq!(lab.slots().look().unwrap().default, Some(Name::A));
+        assert_eq!(lab.place().offered().unwrap(), None);
+    }
+
+    #[test]
+    fn what_is_given_up_is_bad_until_it_is_forgiven() {
+        let (lab, aa) = lab();
+        lab.slots().offer(Some(Name::A)).unwrap();
+        lab.slots().try_image(&aa, MORE).unwrap();
+        lab.boots(Some(Name::A));
+        // A confirmation that was cut off.
+        lab.place().mark_good(Name::A, true).unwrap();
+        lab.slots().keep_image(&aa).unwrap();
+        lab.slots().give_up(&aa).unwrap();
+        assert_eq!(lab.slots().look().unwrap().default, None);
+        lab.boots(None);
+        assert!(matches!(standing(&lab, &aa), SlotState::Bad(_)));
+        assert!(lab.slots().offer(None).is_err() && lab.slots().try_image(&aa, MORE).is_err());
+        lab.place().deny(&aa).unwrap();
+        lab.slots().forgive(&aa).unwrap();
+        assert_eq!(standing(&lab, &aa), SlotState::Staged);
+        assert!(!lab.place().is_denied(&aa).unwrap());
+    }
+
+    #[test]
+    fn a_try_that_was_taken_back_costs_nothing() {
+        let (lab, aa) = lab();
+        for take_back in [
+            (|slots: &Slots, image: &str| slots.take_back(image)) as fn(&Slots, &str) -> _,
+            |slots, _| slots.leave(),
+        ] {
+            lab.slots().try_image(&aa, MORE).unwrap();
+            take_back(&lab.slots(), &aa).unwrap();
+            assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "of whatever boot");
+            assert_eq!(standing(&lab, &aa), SlotState::Staged);
+        }
+        lab.slots().try_image(&aa, MORE).unwrap();
+        lab.boots(Some(Name::A));
+        lab.boots(None);
+        lab.slots().take_back(&aa).unwrap();
+        assert!(matches!(standing(&lab, &aa), SlotState::Bad(_)), "it was begun");
+    }
+
+    #[test]
+    fn a_slot_that_was_good_and_is_not_started_was_not_tried() {
+        let (lab, aa) = lab();
+        lab.slots().try_image(&aa, MORE).unwrap();
+        lab.boots(Some(Name::A));
+        lab.slots().keep_image(&aa).unwrap();
+        lab.slots().leave().unwrap();
+        lab.boots(None);
+        assert!(!lab.slots().held(&aa).unwrap().unwrap().begun);
+    }
+
+    #[test]
+    fn the_way_back_leads_to_the_slot_from_before() {
+        let (lab, aa) = lab();
+        let bb = lab.stage(Name::B, "b");
+        for (name, image) in [(Name::A, &aa), (Name::B, &bb)] {
+            lab.slots().try_image(image, MORE).unwrap();
+            lab.boots(Some(name));
+            for _ in 0..2 {
+                lab.slots().keep_image(image).unwrap();
+            }
+        }
+        lab.slots().give_up(&bb).unwrap();
+        assert_eq!(lab.slots().look().unwrap().default, Some(Name::A));
+        lab.boots(Some(Name::A));
+        lab.slots().give_up(&aa).unwrap();
+        assert_eq!(lab.slots().look().unwrap().default, None);
+    }
+
+    #[test]
+    fn what_was_left_to_the_cycle_is_its_own_until_somebody_decides_otherwise() {
+        let (lab, aa) = lab();
+        lab.slots().offer(None).unwrap();
+        assert!(lab.slots().is_offered(&aa).unwrap());
+        lab.slots().arm(None, false).unwrap();
+        lab.boots(Some(Name::A));
+        lab.slots().confirm().unwrap();
+        assert!(!lab.slots().is_offered(&aa).unwrap(), "by hand");
+        lab.slots().leave().unwrap();
+        lab.boots(None);
+        assert_eq!(lab.slots().offered().unwrap(), None);
+    }
+
+    #[test]
+    fn a_slot_that_another_was_armed_after_was_not_tried() {
+        let (lab, aa) = lab();
+        lab.stage(Name::B, "b");
+        lab.slots().arm(Some(Name::A), false).unwrap();
+        lab.slots().arm(Some(Name::B), false).unwrap();
+        assert_eq!(standing(&lab, &aa), SlotState::Staged);
+        lab.boots(Some(Name::B));
+        assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "of whatever boot");
+    }
+
+    #[test]
+    fn what_was_armed_by_hand_is_left_alone() {
+        let (lab, aa) = lab();
+        let bb = lab.stage(Name::B, "b");
+        let boot = lab.slots().here().unwrap().boot;
+        lab.place().note_try(Name::B, &boot, Starter::BootLoader).unwrap();
+        lab.place().choices().set(&[(Choice::Once, &Name::B.entry())]).unwrap();
+        assert!(lab.slots().against(&aa).unwrap().unwrap().contains("slot b is tried"));
+        lab.slots().take_back(&aa).unwrap();
+        assert_eq!(lab.slots().here().unwrap().once, Some(Name::B));
+        lab.slots().take_back(&bb).unwrap();
+        assert_eq!(lab.slots().here().unwrap().once, None);
+        assert_eq!(lab.slots().against(&aa).unwrap(), None);
+        assert!(lab.slots().against("cc").unwrap().unwrap().contains("in no slot"));
+    }
+}

@@ -1,0 +1,44 @@
+//! The store that a configuration names.
+
+use std::path::Path;
+
+use lockkeeper_config::settings::{Settings, Strategy};
+use lockkeeper_host::node;
+
+use super::{
+    SlotStore,
+    etcd::{Access, EtcdStore},
+    fleetlock::{FleetLockStore, Server},
+    local::LocalStore,
+};
+
+/// The store the strategy names; `dir` holds the local one.
+#[must_use]
+pub fn store(settings: &Settings, dir: &Path) -> SlotStore {
+    match settings.strategy {
+        Strategy::EtcdLock => {
+            let store = EtcdStore::new(&Access::from(&settings.etcd), &settings.etcd.prefix);
+            SlotStore::Etcd(store.with_quarantine(settings.lock.quarantine()))
+        }
+        Strategy::FleetLock => {
+            let server = settings.fleet_lock.clone();
+            let store = FleetLockStore::new(&Server {
+                url: server.url,
+                token_file: server.token_file,
+                ca_file: server.ca_file,
+                identity: server.cert_file.zip(server.key_file),
+                timeout: server.timeout,
+                interval: server.interval,
+            });
+            let store = store.noting(dir);
+            // Who has a machine id has this one, too; the agent does not start without.
+            SlotStore::FleetLock(match node::zincati_id() {
+                Ok(id) => store.known_elsewhere_as(id),
+                Err(_) => store,
+            })
+        }
+        Strategy::Off | Strategy::Reboot => {
+            SlotStore::Local(LocalStore::new(dir.join("local-slots.json")))
+        }
+    }
+}

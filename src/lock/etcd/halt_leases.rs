@@ -1,0 +1,68 @@
+//! The leases that end halts with a time limit.
+//!
+//! Each such halt has a leased key. The longest one always has `halt`, which waiters and version 0.1 watch. The
+//! others have `halt/<end>`. When another halt becomes the longest, its lease moves to `halt`.
+
+use std::collections::BTreeMap;
+
+use etcd_client::{GetOptions, GetResponse, PutOptions, TxnOp};
+use lockkeeper_core::lock::semaphore::{Halt, Slots};
+
+use super::keys::Keys;
+
+/// Lease ids by key.
+#[derive(Debug, Default)]
+pub(super) struct HaltLeases(BTreeMap<String, i64>);
+
+impl HaltLeases {
+    /// The request for the keys of `group`.
+    pub(super) fn read(keys: &Keys, group: &str, options: GetOptions) -> TxnOp {
+        TxnOp::get(keys.halt(group), Some(options.with_prefix()))
+    }
+
+    /// Adds the response to [`Self::read`].
+    pub(super) fn add(&mut self, response: &GetResponse) {
+        let found = response.kvs().iter();
+        self.0.extend(found.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.lease())));
+    }
+
+    /// `slots` without the halts whose lease has expired.
+    pub(super) fn unexpired(&self, keys: &Keys, group: &str, slots: &Slots) -> Slots {
+        let slots = slots.effective(self.0.contains_key(&keys.halt(group)));
+        let timed = timed_halts(keys, group, &slots);
+        slots.retain_halts(|halt| {
+            timed.iter().all(|(key, other)| *other != halt || self.0.contains_key(key))
+        })
+    }
+
+    /// The writes that give each halt of `after` its key. A halt that is not in `before` gets `new_lease`.
+    pub(super) fn writes(
+        &self,
+        keys: &Keys,
+        group: &str,
+        (before, after): (&Slots, &Slots),
+        new_lease: Option<i64>,
+    ) -> Vec<TxnOp> {
+        let before = timed_halts(keys, group, before);
+        let write = |(key, halt): (String, &Halt)| {
+            let lease = match before.iter().find(|(_, old)| *old == halt) {
+                Some((old_key, _)) if *old_key == key => None,
+                Some((old_key, _)) => self.0.get(old_key).copied(),
+                None => new_lease,
+            }?;
+            Some(TxnOp::put(key, "", Some(PutOptions::new().with_lease(lease))))
+        };
+        timed_halts(keys, group, after).into_iter().filter_map(write).collect()
+    }
+}
+
+/// The halts with a time limit, each with its key.
+fn timed_halts<'a>(keys: &Keys, group: &str, slots: &'a Slots) -> Vec<(String, &'a Halt)> {
+    let longest = keys.halt(group);
+    let timed = slots.halts().filter_map(|halt| Some((halt.expires?, halt))).enumerate();
+    timed
+        .map(|(place, (end, halt))| {
+            (if place == 0 { longest.clone() } else { format!("{longest}/{end}") }, halt)
+        })
+        .collect()
+}

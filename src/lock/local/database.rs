@@ -1,0 +1,338 @@
+//! The semaphores of a fleet in an embedded database: one durable transaction a change, of only what
+//! changed.
+
+use std::{
+    fs::{File, OpenOptions, TryLockError},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use lockkeeper_core::fleet::record::NodeRecord;
+use redb::{
+    ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+    backends::InMemoryBackend,
+};
+use serde::Serialize;
+
+use super::file::{Content, Group};
+use crate::{error::StoreError, stored::parse};
+
+/// Groups by name, as JSON.
+const GROUPS: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
+/// Nodes by id, as JSON.
+const NODES: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
+/// The rest: [`Content`] without groups and nodes, as JSON.
+const REST: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
+
+/// An open database, and what it holds. Clones are the same.
+#[derive(Clone, Debug)]
+pub(super) struct Database(Arc<Open>);
+
+#[derive(Debug)]
+struct Open {
+    path: PathBuf,
+    inside: Mutex<Inside>,
+}
+
+#[derive(Debug)]
+struct Inside {
+    /// Closed after a write that failed: it takes no more until it is reopened, and whether that
+    /// write is in it is only known then.
+    redb: Option<redb::Database>,
+    /// Replaced once a change is durable.
+    content: Arc<Content>,
+    /// The last write failed.
+    failed: bool,
+}
+
+impl Database {
+    /// Opens the database `path`, or makes it. No other process may have it open.
+    ///
+    /// # Errors
+    /// `Unusable` when it cannot be opened or understood.
+    pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
+        let (redb, content) = open(path)?;
+        let inside = Inside { redb: Some(redb), content: Arc::new(content), failed: false };
+        Ok(Self(Arc::new(Open { path: path.to_owned(), inside: Mutex::new(inside) })))
+    }
+
+    /// What it holds now.
+    ///
+    /// # Errors
+    /// `Unreachable` when that is not known since a write failed.
+    pub(super) fn content(&self) -> Result<Arc<Content>, StoreError> {
+        Ok(Arc::clone(&self.inside()?.content))
+    }
+
+    /// See [`super::storage::Storage::change`].
+    ///
+    /// # Errors
+    /// What `edit` says, and `Unreachable` when it cannot be written.
+    pub(super) fn change<T>(
+        &self,
+        edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut inside = self.inside()?;
+        let mut next = Content::clone(&inside.content);
+        let answer = edit(&mut next)?;
+        if next != *inside.content {
+            self.replace(&mut inside, next)?;
+        }
+        Ok(answer)
+    }
+
+    /// Whether it can be written, as far as is known: where the last write failed, another is tried.
+    ///
+    /// # Errors
+    /// Why it cannot.
+    pub(super) fn writable(&self) -> Result<(), StoreError> {
+        let mut inside = self.inside()?;
+        if inside.failed {
+            let same = Content::clone(&inside.content);
+            self.replace(&mut inside, same)?;
+        }
+        Ok(())
+    }
+
+    /// What is inside, reopened if need be.
+    fn inside(&self) -> Result<MutexGuard<'_, Inside>, StoreError> {
+        let mut inside = self.0.inside.lock().unwrap_or_else(PoisonError::into_inner);
+        if inside.redb.is_none() {
+            let opened = open(&self.0.path);
+            // It was good: there may be room again later.
+            let (redb, content) =
+                opened.map_err(|error| StoreError::Unreachable { what: error.to_string() })?;
+            (inside.redb, inside.content) = (Some(redb), Arc::new(content));
+        }
+        Ok(inside)
+    }
+
+    fn replace(&self, inside: &mut Inside, next: Content) -> Result<(), StoreError> {
+        let written = match &inside.redb {
+            Some(redb) => write(redb, &inside.content, &next),
+            None => Err(redb::Error::DatabaseClosed),
+        };
+        inside.failed = written.is_err();
+        if let Err(error) = written {
+            inside.redb = None;
+            let what = format!("cannot write {}: {error}", self.0.path.display());
+            return Err(StoreError::Unreachable { what });
+        }
+        inside.content = Arc::new(next);
+        Ok(())
+    }
+}
+
+/// Opens a database, and reads what it holds.
+fn open(path: &Path) -> Result<(redb::Database, Content), StoreError> {
+    let place = path.display().to_string();
+    let unusable = |error: redb::Error| {
+        let what = if is_damage(&error) {
+            format!("{}: {error}", damaged(path))
+        } else {
+            format!("cannot open {place}: {error}")
+        };
+        StoreError::Unusable { what }
+    };
+    let file = open_locked(path).map_err(unusable)?;
+    verify(&file).map_err(unusable)?;
+    let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
+    let content = stored(&redb).map_err(unusable)?.into_content(&place)?;
+    Ok((redb, content))
+}
+
+fn open_locked(path: &Path) -> Result<File, redb::Error> {
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(redb::Error::DatabaseAlreadyOpen),
+        // redb locks it again, and decides about other errors.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+    }
+}
+
+/// Checks that the last commit is whole. Works on a copy in memory, because redb writes to a file that it opens.
+///
+/// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
+/// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
+fn verify(mut file: &File) -> Result<(), redb::Error> {
+    /// The progress that redb reports only when it is about to discard the last commit.
+    const DISCARDING: std::ops::Range<f64> = 0.25..0.35;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    let copy = InMemoryBackend::new();
+    copy.set_len(bytes.len() as u64)?;
+    copy.write(0, &bytes)?;
+    let opened = redb::Builder::new()
+        .set_repair_callback(|repair| {
+            if DISCARDING.contains(&repair.progress()) {
+                repair.abort();
+            }
+        })
+        .create_with_backend(copy);
+    match opened {
+        Err(redb::DatabaseError::RepairAborted) => {
+            Err(redb::Error::Corrupted("the last commit is incomplete".to_owned()))
+        }
+        opened => Ok(opened?.check_integrity().map(drop)?),
+    }
+}
+
+fn is_damage(error: &redb::Error) -> bool {
+    match error {
+        redb::Error::Corrupted(_) => true,
+        redb::Error::Io(error) => {
+            [io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof].contains(&error.kind())
+        }
+        _ => false,
+    }
+}
+
+/// What to say of a database that is damaged.
+pub(super) fn damaged(path: &Path) -> String {
+    format!(
+        "cannot open {0}: it is damaged. Put back a copy of it; or see that no machine is down for \
+         an update, and move it away: a new one is made, in which nobody has a slot",
+        path.display()
+    )
+}
+
+fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(), redb::Error> {
+    let mut transaction = redb.begin_write()?;
+    // A power cut cannot leave half of a two-phase commit, so `verify` may take an incomplete one for damage.
+    transaction.set_two_phase_commit(true);
+    {
+        let mut groups = transaction.open_table(GROUPS)?;
+        for (name, group) in &after.groups {
+            if before.groups.get(name) != Some(group) {
+                groups.insert(name.as_str(), encode(group).as_slice())?;
+            }
+        }
+        let mut nodes = transaction.open_table(NODES)?;
+        for (node, record) in &after.nodes {
+            if before.nodes.get(node) != Some(record) {
+                nodes.insert(node.as_str(), encode(record).as_slice())?;
+            }
+        }
+        let rest = Content { groups: [].into(), nodes: [].into(), ..after.clone() };
+        transaction.open_table(REST)?.insert((), encode(&rest).as_slice())?;
+    }
+    // Durable when it returns: that is redb's way unless it is asked for less.
+    transaction.commit()?;
+    Ok(())
+}
+
+/// Everything in the database, as stored.
+#[derive(Default)]
+struct Stored {
+    groups: Vec<(String, Vec<u8>)>,
+    nodes: Vec<(String, Vec<u8>)>,
+    rest: Option<Vec<u8>>,
+}
+
+fn stored(redb: &redb::Database) -> Result<Stored, redb::Error> {
+    // Tables are made by the first change, with whatever it writes.
+    let begin = redb.begin_read()?;
+    let rows = |definition| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
+        let table: redb::ReadOnlyTable<&str, &[u8]> = match begin.open_table(definition) {
+            Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+            table => table?,
+        };
+        let mut rows = Vec::new();
+        for row in table.iter()? {
+            let (key, value) = row?;
+            rows.push((key.value().to_owned(), value.value().to_vec()));
+        }
+        Ok(rows)
+    };
+    let rest = match begin.open_table(REST) {
+        Err(redb::TableError::TableDoesNotExist(_)) => None,
+        table => table?.get(())?.map(|value| value.value().to_vec()),
+    };
+    Ok(Stored { groups: rows(GROUPS)?, nodes: rows(NODES)?, rest })
+}
+
+impl Stored {
+    fn into_content(self, place: &str) -> Result<Content, StoreError> {
+        let mut content = match &self.rest {
+            Some(rest) => parse(rest, place)?,
+            None => Content::default(),
+        };
+        let bad = |error: serde_json::Error| StoreError::Unusable {
+            what: format!("{place}: not values of lockkeeper's ({error})"),
+        };
+        for (name, value) in self.groups {
+            content.groups.insert(name, serde_json::from_slice::<Group>(&value).map_err(bad)?);
+        }
+        for (node, value) in self.nodes {
+            content.nodes.insert(node, serde_json::from_slice::<NodeRecord>(&value).map_err(bad)?);
+        }
+        Ok(content)
+    }
+}
+
+/// These values are plain structures with text keys: they always have a JSON form.
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_changed_is_there_when_it_is_opened_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("slots.redb");
+        let database = Database::open(&path).unwrap();
+        let before = std::fs::metadata(&path).unwrap().modified().unwrap();
+        database.change(|_| Ok(())).unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().modified().unwrap(), before, "no write");
+        database
+            .change(|content| {
+                content.last_token = 7;
+                content.groups.entry("g".to_owned()).or_default().slots.max = 3;
+                Ok(())
+            })
+            .unwrap();
+        let kept = database.content().unwrap();
+        drop(database);
+        assert_eq!(Database::open(&path).unwrap().content().unwrap(), kept);
+        assert_eq!((kept.last_token, kept.groups["g"].slots.max), (7, 3));
+    }
+
+    #[test]
+    fn a_refused_change_changes_nothing_and_a_second_process_is_kept_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("slots.redb");
+        let database = Database::open(&path).unwrap();
+        let refused = database.change(|content| -> Result<(), _> {
+            content.last_token = 7;
+            Err(StoreError::Unusable { what: "no".to_owned() })
+        });
+        assert!(refused.is_err());
+        assert_eq!(database.content().unwrap().last_token, 0);
+        let error = Database::open(&path).unwrap_err();
+        assert!(
+            error.to_string().starts_with(&format!("cannot open {}", path.display())),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn values_of_a_newer_schema_and_files_of_another_kind_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("slots.redb");
+        let redb = redb::Database::create(&path).unwrap();
+        let write = redb.begin_write().unwrap();
+        write.open_table(REST).unwrap().insert((), &br#"{"schema":9}"#[..]).unwrap();
+        write.commit().unwrap();
+        drop(redb);
+        let error = Database::open(&path).unwrap_err();
+        assert!(error.to_string().contains("written by a newer lockkeeper"), "{error}");
+        std::fs::write(&path, "not a database").unwrap();
+        let error = Database::open(&path).unwrap_err();
+        assert!(matches!(error, StoreError::Unusable { .. }));
+        assert!(error.to_string().starts_with(&damaged(&path)), "{error}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Log lines on standard error: with journald priorities under systemd, plain elsewhere.
+
+use std::fmt;
+
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::{
+    filter::Targets,
+    fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter, format::Writer},
+    layer::SubscriberExt as _,
+    registry::LookupSpan,
+};
+
+/// Level used when none is asked for.
+pub(crate) const DEFAULT: &str = "info";
+
+/// The logger could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    /// The filter is not one.
+    #[error("LOCKKEEPER_LOG: \"{text}\" is not a log filter (try info, debug, lockkeeper=debug)")]
+    Filter {
+        /// What was asked for.
+        text: String,
+        /// Why it is refused.
+        source: tracing_subscriber::filter::ParseError,
+    },
+    /// There is a logger already.
+    #[error("logging is already set up")]
+    Twice,
+}
+
+/// Sets up logging for the whole program, with the filter in `LOCKKEEPER_LOG`.
+#[expect(clippy::disallowed_methods, reason = "these two variables are read only here")]
+pub fn init() -> Result<(), LogError> {
+    let filter = std::env::var("LOCKKEEPER_LOG").unwrap_or_else(|_| DEFAULT.to_owned());
+    let line = if std::env::var("JOURNAL_STREAM").is_ok() { Line::Journal } else { Line::Plain };
+    let subscriber = subscriber(&filter, line, std::io::stderr)?;
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)
+}
+
+fn subscriber<W>(
+    filter: &str,
+    line: Line,
+    writer: W,
+) -> Result<impl Subscriber + Send + Sync, LogError>
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    let filter: Targets =
+        filter.parse().map_err(|source| LogError::Filter { text: filter.to_owned(), source })?;
+    let lines = tracing_subscriber::fmt()
+        .with_max_level(Level::TRACE)
+        .with_ansi(false)
+        .with_writer(writer)
+        .event_format(line);
+    Ok(lines.finish().with(filter))
+}
+
+/// One event: `message key=value` lines, each with its priority when it goes to the journal (which
+/// keeps the time itself, and takes every line for an entry of its own).
+enum Line {
+    Journal,
+    Plain,
+}
+
+impl<S, N> FormatEvent<S, N> for Line
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut text = String::new();
+        context.field_format().format_fields(Writer::new(&mut text), event)?;
+        let level = *event.metadata().level();
+        for line in text.lines() {
+            match self {
+                Self::Journal => writeln!(writer, "<{}>{line}", priority(level))?,
+                Self::Plain => writeln!(writer, "{level:>5} {line}")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// syslog priority of a level, see `sd-daemon(3)`.
+fn priority(level: Level) -> u8 {
+    match level {
+        Level::ERROR => 3,
+        Level::WARN => 4,
+        Level::INFO => 6,
+        _ => 7,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io,
+        sync::{Arc, Mutex},
+    };
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Page(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Page {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().unwrap().write(bytes)
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn written(filter: &str, line: Line, what: impl FnOnce()) -> String {
+        let page = Page::default();
+        let writer = page.clone();
+        let subscriber = subscriber(filter, line, move || writer.clone()).unwrap();
+        tracing::subscriber::with_default(subscriber, what);
+        let bytes = page.0.lock().unwrap().clone();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn the_journal_gets_a_priority_on_every_line_and_no_time() {
+        let text = written("trace", Line::Journal, || {
+            tracing::error!("no");
+            tracing::warn!("one\ntwo");
+            tracing::info!(unit = "web.service", "started");
+            tracing::debug!("more");
+        });
+        assert_eq!(text, "<3>no\n<4>one\n<4>two\n<6>started unit=\"web.service\"\n<7>more\n");
+    }
+
+    #[test]
+    fn a_person_gets_the_level_in_words() {
+        let text = written("info", Line::Plain, || tracing::warn!("careful"));
+        assert_eq!(text, " WARN careful\n");
+    }
+
+    #[test]
+    fn what_the_filter_leaves_out_is_not_written() {
+        let text = written("warn,lockkeeper=info", Line::Journal, || {
+            tracing::info!(target: "hyper", "chatter");
+            tracing::info!("ours");
+            tracing::debug!("ours too, but too fine");
+        });
+        assert_eq!(text, "<6>ours\n");
+    }
+
+    #[test]
+    fn a_wrong_filter_is_an_error_that_names_it() {
+        let error = subscriber("lockkeeper=loud", Line::Journal, io::stderr).err().unwrap();
+        assert!(error.to_string().contains("lockkeeper=loud"), "{error}");
+    }
+}

@@ -1,0 +1,207 @@
+//! One attempt to deliver one message. URLs are secrets, and appear in no error.
+
+use std::{path::Path, time::Duration};
+
+use lockkeeper_config::{
+    self as config,
+    notify::{Notify, WebhookFormat},
+};
+use lockkeeper_core::{
+    fleet::{
+        messages::{mail::mail, message::Message, outbox::Way, webhook},
+        text,
+    },
+    local_time,
+};
+use lockkeeper_host::clock;
+use lockkeeper_http::{self as http, Peer};
+use reqwest::{
+    RequestBuilder, StatusCode, Url,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::UnixStream,
+    time::timeout,
+};
+
+/// For one attempt; well within the lease of an elected sender.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Why an attempt failed.
+#[derive(Debug, Default)]
+pub(super) struct Failure {
+    pub why: String,
+    pub retry_after: Duration,
+    status: Option<StatusCode>,
+    /// The server's own words. They may repeat the URL, so only an admin's test shows them.
+    answer: String,
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { why: text::line(&why, 300), ..Self::default() }
+    }
+}
+
+/// The result of a test on one way.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Tested {
+    /// The way.
+    pub way: Way,
+    /// Why it failed, if it did.
+    pub error: Option<String>,
+}
+
+impl std::fmt::Display for Tested {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.error {
+            None => write!(out, "{}: sent", self.way.word()),
+            Some(why) => write!(out, "{}: failed: {why}", self.way.word()),
+        }
+    }
+}
+
+/// Delivers messages. Files are read at each attempt, so a new URL needs no reload.
+#[derive(Clone, Debug)]
+pub struct Courier {
+    /// The settings.
+    pub notify: Notify,
+    /// The socket on which systemd runs `sendmail` for this service, outside its sandbox.
+    pub mail_socket: &'static str,
+}
+
+impl Courier {
+    /// Sends a test message from `host` on every way.
+    pub async fn test(&self, host: &str) -> Result<Vec<Tested>, String> {
+        let message = Message::test(host, clock::wall());
+        let mut tested = Vec::new();
+        for way in self.notify.ways() {
+            let failure = self.deliver(way, &message).await.err();
+            let error = failure
+                .map(|failure| format!("{} {}", failure.why, failure.answer).trim_end().to_owned());
+            tested.push(Tested { way, error });
+        }
+        if tested.is_empty() {
+            return Err("no way to send is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file".to_owned());
+        }
+        Ok(tested)
+    }
+
+    pub(super) async fn deliver(&self, way: Way, message: &Message) -> Result<(), Failure> {
+        let zone = config::system_zone(Path::new("/")).zone;
+        let lines = message.lines.iter().map(|line| local_time::within(line, &zone));
+        let link = Some(self.notify.page_url.clone()).filter(|url| !url.is_empty());
+        let message = Message { lines: lines.chain(link).collect(), ..message.clone() };
+        match way {
+            Way::Webhook => self.webhook(&message).await,
+            Way::Mail => Ok(self.mail(&message).await?),
+            Way::Ping => self.ping("").await,
+        }
+    }
+
+    /// Pings the dead man's switch, or its `/fail` if there is an `alarm`.
+    pub(super) async fn ping(&self, alarm: &str) -> Result<(), Failure> {
+        let Some(file) = &self.notify.ping_url_file else { return Ok(()) };
+        let mut url = read_url(file)?;
+        if alarm.is_empty() {
+            return send(self.client()?.get(url)).await;
+        }
+        url.set_path(&format!("{}/fail", url.path().trim_end_matches('/')));
+        match send(self.client()?.post(url).body(alarm.to_owned())).await {
+            // A switch without /fail goes off because the pings have stopped.
+            Err(Failure { status: Some(StatusCode::NOT_FOUND), .. }) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    async fn webhook(&self, message: &Message) -> Result<(), Failure> {
+        let Some(file) = &self.notify.webhook_url_file else { return Ok(()) };
+        let mut url = read_url(file)?;
+        let path = url.path().trim_end_matches('/').to_owned();
+        let (root, topic) = path.rsplit_once('/').unwrap_or_default();
+        if self.notify.webhook_format == WebhookFormat::Ntfy {
+            url.set_path(&format!("{root}/"));
+        }
+        let template = match &self.notify.webhook_template_file {
+            Some(file) => String::from_utf8_lossy(&http::read(file)?).into_owned(),
+            None => self.notify.webhook_format.template().to_owned(),
+        };
+        let body = webhook::body(&template, message, topic)?;
+        let mut request =
+            self.client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
+        if let Some(file) = &self.notify.webhook_token_file {
+            request = request.bearer_auth(http::token(file)?);
+        }
+        send(request).await
+    }
+
+    async fn mail(&self, message: &Message) -> Result<(), String> {
+        let text = mail(message, &self.notify.mail_to, self.notify.mail_from.as_deref());
+        let exchange = async {
+            let mut stream = UnixStream::connect(self.mail_socket).await?;
+            stream.write_all(text.as_bytes()).await?;
+            stream.shutdown().await?;
+            let mut said = Vec::new();
+            stream.take(64 * 1024).read_to_end(&mut said).await.map(|_| said)
+        };
+        let said =
+            timeout(TIMEOUT, exchange).await.map_err(|_| "sendmail did not finish in time")?;
+        let said =
+            said.map_err(|error| format!("{}: {}", self.mail_socket, http::plain(&error)))?;
+        match String::from_utf8_lossy(&said).trim() {
+            said if said.ends_with("exit status 0") => Ok(()),
+            said if said.ends_with("exit status 127") => {
+                Err("/usr/sbin/sendmail is missing: install a mail transport agent".to_owned())
+            }
+            said => Err(format!("sendmail failed: {said}")),
+        }
+    }
+
+    fn client(&self) -> Result<reqwest::Client, String> {
+        http::client(&Peer {
+            ca_file: self.notify.ca_file.as_deref(),
+            identity: None,
+            timeout: TIMEOUT,
+        })
+    }
+}
+
+/// Fills the webhook template in `file` with a test message, to find its errors.
+pub fn validate_template(file: &Path) -> Result<(), String> {
+    let template = String::from_utf8_lossy(&http::read(file)?).into_owned();
+    let body = webhook::body(&template, &Message::test("", clock::wall()), "");
+    body.map(drop).map_err(|why| format!("{}: {why}", file.display()))
+}
+
+/// The one URL in `file`.
+pub fn read_url(file: &Path) -> Result<Url, String> {
+    let text = String::from_utf8_lossy(&http::read(file)?).trim().to_owned();
+    let good = |url: &Url| {
+        ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)
+    };
+    Url::parse(&text)
+        .ok()
+        .filter(good)
+        .ok_or_else(|| format!("{} must hold one http:// or https:// URL", file.display()))
+}
+
+async fn send(request: RequestBuilder) -> Result<(), Failure> {
+    let answer = request.send().await.map_err(|error| http::cause(&error.without_url()))?;
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    let secs = answer
+        .headers()
+        .get(RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    let body = http::body(answer, 64 * 1024).await.unwrap_or_default();
+    Err(Failure {
+        why: format!("the server answered {status}"),
+        retry_after: Duration::from_secs(secs.unwrap_or(0).min(3600)),
+        status: Some(status),
+        answer: text::line(&String::from_utf8_lossy(&body), 300),
+    })
+}

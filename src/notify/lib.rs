@@ -1,0 +1,13 @@
+//! Sends messages. The agent and the hub run the same sender, in a task that nothing waits for.
+
+mod courier;
+mod desk;
+mod lookout;
+mod sender;
+
+pub use self::courier::{read_url, validate_template};
+pub use self::{
+    courier::{Courier, Tested},
+    desk::problems,
+    sender::Sender,
+};

@@ -1,3 +1,0 @@
-//! What the programs tell people: logs.
-
-pub mod logging;

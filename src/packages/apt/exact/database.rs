@@ -1,0 +1,164 @@
+//! Reads dpkg's database: which files a package has, and where they are on this machine.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::{
+    manifest::encode,
+    records::{DIVERSIONS, Format, Records},
+    root::Root,
+};
+use crate::{PackageError, apt::control};
+
+/// Holds each package's file list, maintainer scripts and other control files.
+pub(crate) const INFO: &str = "/var/lib/dpkg/info";
+
+/// The package and the kind of a file in [`INFO`]: `libc6:amd64.list` gives `libc6:amd64` and `list`.
+pub(crate) fn info_file(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix(INFO)?.strip_prefix('/')?.rsplit_once('.')
+}
+
+/// `libc6` for `libc6:amd64`.
+pub(crate) fn without_architecture(package: &str) -> &str {
+    package.split(':').next().unwrap_or(package)
+}
+
+/// A file that dpkg installs under another name (dpkg-divert(1)).
+#[derive(Debug)]
+pub(crate) struct Diversion {
+    pub to: String,
+    /// The package whose own file is not diverted.
+    by: String,
+}
+
+/// The diversions in the content of dpkg's file, by original path.
+pub(crate) fn diversions(content: &[u8]) -> HashMap<String, Diversion> {
+    let lines: Vec<String> = content.split(|byte| *byte == b'\n').map(encode).collect();
+    let diversion = |lines: &[String]| {
+        (lines[0].clone(), Diversion { to: lines[1].clone(), by: lines[2].clone() })
+    };
+    lines.chunks_exact(3).map(diversion).collect()
+}
+
+#[derive(Debug)]
+pub struct Database {
+    diversions: HashMap<String, Diversion>,
+    /// The paths in [`INFO`].
+    pub info: Vec<String>,
+}
+
+impl Database {
+    pub fn read(root: &mut Root) -> Result<Self, PackageError> {
+        let content = root.read(DIVERSIONS).map_err(PackageError::io("read", DIVERSIONS))?;
+        let info = root.children(INFO).map_err(PackageError::io("read", INFO))?;
+        Ok(Self { diversions: diversions(&content), info })
+    }
+
+    /// Where the file `path` of a package is on this machine.
+    pub(crate) fn location(&self, root: &mut Root, package: &str, path: &str) -> String {
+        let diverted = self.diversions.get(path).filter(|diversion| diversion.by != package);
+        root.resolve_directory(diverted.map_or(path, |diversion| &diversion.to))
+    }
+
+    /// Each file list, with the name of its package.
+    pub fn lists(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.info.iter().filter_map(|path| match info_file(path)? {
+            (package, "list") => Some((without_architecture(package), path.as_str())),
+            _ => None,
+        })
+    }
+}
+
+/// The paths in a file list, in the order in which they were unpacked.
+pub(crate) fn read_list(root: &mut Root, list: &str) -> Result<Vec<String>, PackageError> {
+    let content = root.read(list).map_err(PackageError::io("read", list))?;
+    let paths = content.split(|byte| *byte == b'\n').filter(|path| path.starts_with(b"/"));
+    Ok(paths.filter(|path| *path != b"/.").map(encode).collect())
+}
+
+/// The conffiles in a stanza of dpkg's status, each with the MD5 digest that the package shipped it with.
+/// Those that the package no longer ships have none.
+pub fn conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
+    let lines = stanza.lines().skip_while(|line| !line.starts_with("Conffiles:")).skip(1);
+    let parse = |line| {
+        let mut rest: &str = line;
+        for flag in [" remove-on-upgrade", " obsolete"] {
+            rest = rest.strip_suffix(flag).unwrap_or(rest);
+        }
+        let (path, digest) = rest.rsplit_once(' ')?;
+        Some((encode(path.as_bytes()), (rest == line).then_some(digest)))
+    };
+    lines.map_while(|line| line.strip_prefix(' ')).filter_map(parse).collect()
+}
+
+/// The control file that a stanza of dpkg's status was made from.
+pub fn control_file(stanza: &str) -> String {
+    const ADDED_BY_DPKG: [&str; 5] =
+        ["Status:", "Config-Version:", "Conffiles:", "Triggers-Pending:", "Triggers-Awaited:"];
+    let mut is_kept = true;
+    let lines = stanza.lines().filter(|line| {
+        if !line.starts_with([' ', '\t']) {
+            is_kept = !line.is_empty() && !ADDED_BY_DPKG.iter().any(|name| line.starts_with(name));
+        }
+        is_kept
+    });
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
+/// What dpkg's status says of one package name, in all architectures.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Presence {
+    /// Architecture and version.
+    pub versions: BTreeSet<(String, String)>,
+    pub is_broken: bool,
+}
+
+/// The packages in a status file that have more than their conffiles on the machine.
+pub(crate) fn present(status: &[u8]) -> BTreeMap<String, Presence> {
+    let mut packages: BTreeMap<String, Presence> = BTreeMap::new();
+    for (_, stanza) in Records::parse(Format::Packages, status).iter() {
+        let stanza = String::from_utf8_lossy(stanza);
+        let field = |name| control::field(&stanza, name).unwrap_or_default();
+        let state = field("Status");
+        if !state.ends_with(" config-files") && !state.ends_with(" not-installed") {
+            let presence = packages.entry(field("Package").to_owned()).or_default();
+            presence
+                .versions
+                .insert((field("Architecture").to_owned(), field("Version").to_owned()));
+            presence.is_broken |= !state.ends_with(" ok installed");
+        }
+    }
+    packages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STANZA: &str = "\
+Package: web
+Status: install ok triggers-pending
+Version: 2
+Config-Version: 1
+Conffiles:
+ /etc/a b 0123
+ /etc/old 4567 obsolete
+ /etc/older newconffile remove-on-upgrade
+Description: a server
+ Status: part of the description
+Triggers-Pending: x
+";
+
+    #[test]
+    fn a_control_file_lacks_what_dpkg_has_added() {
+        let expected =
+            "Package: web\nVersion: 2\nDescription: a server\n Status: part of the description\n";
+        assert_eq!(control_file(STANZA), expected);
+    }
+
+    #[test]
+    fn only_conffiles_that_are_still_shipped_have_a_digest() {
+        let found: Vec<_> = conffiles(STANZA).into_iter().collect();
+        let expected = [("/etc/a b", Some("0123")), ("/etc/old", None), ("/etc/older", None)];
+        assert_eq!(found, expected.map(|(path, digest)| (path.to_owned(), digest)));
+    }
+}

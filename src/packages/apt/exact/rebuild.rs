@@ -1,0 +1,256 @@
+//! Rebuilds an installed package from dpkg's database and the installed files (deb(5)).
+//!
+//! The package is not compressed. That makes saving and unpacking fast, and lets a manifest refer to the files
+//! inside it.
+//!
+//! A conffile is included only if it is unchanged. dpkg would record an edited one as the package's default,
+//! and the next update would then overwrite it without a backup.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs::File,
+    io::{self, BufWriter, Read as _, Seek, SeekFrom, Write},
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+};
+
+use lockkeeper_core::digest::hex;
+use md5::{Digest as _, Md5};
+use tar::{Builder, EntryType, Header};
+
+use super::{
+    copies::Digesting,
+    database::{self, Database, INFO},
+    manifest::{Entry, Files, Kind, SavedCopy, decode, split},
+    root::{Root, unless_absent},
+};
+use crate::{PackageError, apt::control};
+
+const TAR_BLOCK: u64 = 512;
+
+/// An installed package.
+pub struct Source<'a> {
+    pub root: &'a mut Root,
+    pub database: &'a Database,
+    /// Its stanza in dpkg's status.
+    pub stanza: &'a str,
+}
+
+impl<'a> Source<'a> {
+    /// Writes the package to `file` in the directory `back`, and returns the regular files in it.
+    pub(crate) fn rebuild(&mut self, back: &Path, file: &str) -> Result<Files, PackageError> {
+        let info = self.info_files();
+        let list = info.iter().find(|(kind, _)| kind == "list").ok_or_else(|| {
+            PackageError::io("find its file list in", INFO)(io::ErrorKind::NotFound.into())
+        })?;
+        let mut paths = database::read_list(self.root, &list.1)?;
+        let (unchanged, changed) = self.conffiles()?;
+        paths.retain(|path| !changed.contains(path));
+
+        let deb_path = back.join(file);
+        let failed = || PackageError::io("write", &deb_path);
+        let control =
+            self.control_archive(&info, &unchanged).map_err(PackageError::io("read", INFO))?;
+        let deb = File::create(&deb_path).map_err(failed())?;
+        let mut deb = BufWriter::with_capacity(1 << 20, deb);
+        let start = begin_deb(&mut deb, &control).map_err(failed())?;
+        let mut data = DataArchive {
+            tar: Builder::new(Counting { inner: deb, position: start }),
+            file,
+            files: Files::new(),
+            by_stamp: HashMap::new(),
+        };
+        let parents: BTreeSet<&str> = paths.iter().map(|path| split(path).0).collect();
+        for path in &paths {
+            let mut location = self.database.location(self.root, self.field("Package"), path);
+            // A directory or a conffile of the package may be a link on this machine, as /lib is.
+            if parents.contains(path.as_str()) || unchanged.contains(path) {
+                location = self.root.resolve(&location);
+            }
+            data.append(self.root, path, &location).map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => failed()(error),
+                _ => PackageError::io("read", &location)(error),
+            })?;
+        }
+        data.tar.into_inner().and_then(|written| finish_deb(written, start)).map_err(failed())?;
+        Ok(data.files)
+    }
+
+    fn field(&self, name: &str) -> &'a str {
+        control::field(self.stanza, name).unwrap_or_default()
+    }
+
+    /// The package's files in dpkg's database: kind and path.
+    fn info_files(&self) -> Vec<(String, String)> {
+        let name = self.field("Package");
+        let qualified = format!("{name}:{}", self.field("Architecture"));
+        let own = self.database.info.iter().filter_map(|path| {
+            let (package, kind) = database::info_file(path)?;
+            (package == name || package == qualified).then(|| (kind.to_owned(), path.clone()))
+        });
+        own.collect()
+    }
+
+    /// The conffiles that are as the package shipped them, and the others.
+    fn conffiles(&mut self) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
+        let (mut unchanged, mut changed) = (BTreeSet::new(), BTreeSet::new());
+        let package = self.field("Package");
+        for (path, shipped) in database::conffiles(self.stanza) {
+            let location = self.database.location(self.root, package, &path);
+            let location = self.root.resolve(&location);
+            let digest = unless_absent(self.root.open(&location).and_then(md5))
+                .map_err(PackageError::io("read", &location))?;
+            let is_unchanged = shipped.is_some() && digest.as_deref() == shipped;
+            if is_unchanged { &mut unchanged } else { &mut changed }.insert(path);
+        }
+        Ok((unchanged, changed))
+    }
+
+    fn control_archive(
+        &mut self,
+        info: &[(String, String)],
+        conffiles: &BTreeSet<String>,
+    ) -> io::Result<Vec<u8>> {
+        let mut tar = Builder::new(Vec::new());
+        let mut add = |name: &str, mode: u32, content: &[u8]| {
+            let mut header = Header::new_gnu();
+            header.set_mode(mode);
+            header.set_uid(0);
+            header.set_gid(0);
+            header.set_size(content.len() as u64);
+            tar.append_data(&mut header, name, content)
+        };
+        add("control", 0o644, database::control_file(self.stanza).as_bytes())?;
+        if !conffiles.is_empty() {
+            let lines: String = conffiles.iter().flat_map(|path| [path, "\n"]).collect();
+            add("conffiles", 0o644, decode(&lines).as_bytes())?;
+        }
+        for (kind, path) in info {
+            if !matches!(kind.as_str(), "list" | "list-new" | "conffiles" | "control")
+                && let Some(entry) = self.root.entry(path)?
+            {
+                add(kind, entry.access.mode, &self.root.read(path)?)?;
+            }
+        }
+        tar.into_inner()
+    }
+}
+
+fn md5(mut file: File) -> io::Result<String> {
+    let (mut hasher, mut buffer) = (Md5::new(), vec![0; 64 << 10]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hex(&hasher.finalize())),
+            count => hasher.update(&buffer[..count]),
+        }
+    }
+}
+
+/// The member `data.tar` while it is written.
+struct DataArchive<'a> {
+    tar: Builder<Counting>,
+    file: &'a str,
+    /// By location.
+    files: Files,
+    /// Path and location of each regular file by inode and ctime, to recognize hard links.
+    by_stamp: HashMap<(u64, (i64, i64)), (String, String)>,
+}
+
+impl DataArchive<'_> {
+    /// Adds the file at `location` under the name `path`. A file that does not exist is left out.
+    fn append(&mut self, root: &mut Root, path: &str, location: &str) -> io::Result<()> {
+        let Some(mut entry) = root.entry(location)? else { return Ok(()) };
+        let (mut header, name) = (header(&entry), decode(&path[1..]));
+        let size = match &entry.kind {
+            Kind::Directory => {
+                header.set_entry_type(EntryType::Directory);
+                return self.tar.append_data(&mut header, name, io::empty());
+            }
+            Kind::Symlink { target } => {
+                header.set_entry_type(EntryType::Symlink);
+                return self.tar.append_link(&mut header, name, decode(target));
+            }
+            Kind::File { size } => *size,
+        };
+        let inode = (entry.stamp.inode, entry.stamp.ctime);
+        if let Some((first, first_location)) = self.by_stamp.get(&inode)
+            // dpkg does not create hard links to conffiles.
+            && !location.starts_with("/etc/")
+            && !first_location.starts_with("/etc/")
+        {
+            // The same file may be listed twice, below /lib and below /usr/lib.
+            if first_location != location {
+                header.set_entry_type(EntryType::Link);
+                self.tar.append_link(&mut header, name, decode(&first[1..]))?;
+                entry.copy.clone_from(&self.files[first_location].copy);
+                self.files.insert(location.to_owned(), entry);
+            }
+            return Ok(());
+        }
+        // A file that changes meanwhile gets another stamp, and is saved again before the installation.
+        let mut content = Digesting::new(root.open(location)?.chain(io::repeat(0)).take(size));
+        header.set_size(size);
+        self.tar.append_data(&mut header, name, &mut content)?;
+        let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK);
+        entry.copy =
+            Some(SavedCopy { file: self.file.to_owned(), offset, blake3: content.digest() });
+        self.by_stamp.insert(inode, (path.to_owned(), location.to_owned()));
+        self.files.insert(location.to_owned(), entry);
+        Ok(())
+    }
+}
+
+fn header(entry: &Entry) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(entry.access.mode);
+    header.set_uid(entry.access.uid.into());
+    header.set_gid(entry.access.gid.into());
+    header.set_mtime(entry.stamp.mtime.0.try_into().unwrap_or(0));
+    header.set_size(0);
+    header
+}
+
+/// A writer that knows its position without a system call.
+struct Counting {
+    inner: BufWriter<File>,
+    position: u64,
+}
+
+impl Write for Counting {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        let count = self.inner.write(buffer)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// The header of a member of an ar(5) archive. All our members have an even size, so none needs padding.
+fn member_header(name: &str, size: u64) -> String {
+    format!("{name:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n", 0, 0, 0, 100_644)
+}
+
+/// Writes everything up to the content of `data.tar`, and returns the offset of that content.
+fn begin_deb(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
+    writeln!(deb, "!<arch>\n{}2.0", member_header("debian-binary", 4))?;
+    deb.write_all(member_header("control.tar", control.len() as u64).as_bytes())?;
+    deb.write_all(control)?;
+    deb.write_all(member_header("data.tar", 0).as_bytes())?;
+    deb.stream_position()
+}
+
+/// Fills in the size of `data.tar`, which begins at `start`.
+fn finish_deb(Counting { inner: mut deb, position }: Counting, start: u64) -> io::Result<()> {
+    let header = member_header("data.tar", position - start);
+    let expected = member_header("data.tar", 0).len();
+    if header.len() != expected {
+        return Err(io::Error::other("it is too large for the package format"));
+    }
+    deb.seek(SeekFrom::Start(start - expected as u64))?;
+    deb.write_all(header.as_bytes())?;
+    deb.flush()
+}

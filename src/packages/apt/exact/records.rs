@@ -1,0 +1,183 @@
+//! Files that many packages share, such as dpkg's status and `/etc/passwd`. They are restored record by record,
+//! so that a rollback keeps the records that somebody added or changed after the update.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::apt::control;
+
+pub(crate) const STATUS: &str = "/var/lib/dpkg/status";
+pub(crate) const MARKS: &str = "/var/lib/apt/extended_states";
+pub(crate) const DIVERSIONS: &str = "/var/lib/dpkg/diversions";
+pub(crate) const OVERRIDES: &str = "/var/lib/dpkg/statoverride";
+
+/// How a file is divided into records, and what identifies one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Stanzas, identified by `Package` and `Architecture`.
+    Packages,
+    /// Stanzas, identified by `Name`.
+    Debconf,
+    /// Three lines, identified by the first.
+    Diversions,
+    /// Lines, identified by their last word.
+    PathLast,
+    /// Lines, identified by their text before the first colon.
+    Accounts,
+    /// Lines, identified by their whole text.
+    Lines,
+}
+
+impl Format {
+    /// The format of a shared file; `None` for any other file.
+    pub(crate) fn of_path(path: &str) -> Option<Self> {
+        Some(match path {
+            STATUS | MARKS => Self::Packages,
+            DIVERSIONS => Self::Diversions,
+            OVERRIDES | "/var/lib/ucf/hashfile" | "/var/lib/ucf/registry" => Self::PathLast,
+            "/var/cache/debconf/config.dat"
+            | "/var/cache/debconf/passwords.dat"
+            | "/var/cache/debconf/templates.dat" => Self::Debconf,
+            "/etc/passwd" | "/etc/shadow" | "/etc/group" | "/etc/gshadow" | "/etc/subuid"
+            | "/etc/subgid" => Self::Accounts,
+            "/var/lib/dpkg/triggers/Lock" | "/var/lib/dpkg/triggers/Unincorp" => return None,
+            _ if path.starts_with("/var/lib/dpkg/triggers/") => Self::Lines,
+            _ => return None,
+        })
+    }
+
+    fn is_complete(self, record: &[u8], lines: usize) -> bool {
+        match self {
+            Self::Packages | Self::Debconf => record.ends_with(b"\n\n"),
+            Self::Diversions => lines == 3,
+            Self::PathLast | Self::Accounts | Self::Lines => true,
+        }
+    }
+
+    fn name(self, record: &str) -> String {
+        let field = |name| control::field(record, name).unwrap_or_default();
+        let line = record.lines().next().unwrap_or_default();
+        match self {
+            Self::Packages => format!("{}:{}", field("Package"), field("Architecture")),
+            Self::Debconf => field("Name").to_owned(),
+            Self::Diversions | Self::Lines => line.to_owned(),
+            Self::PathLast => line.find(" /").map_or(line, |start| &line[start + 1..]).to_owned(),
+            Self::Accounts => line.split(':').next().unwrap_or_default().to_owned(),
+        }
+    }
+
+    fn terminator(self) -> &'static [u8] {
+        if matches!(self, Self::Packages | Self::Debconf) { b"\n\n" } else { b"\n" }
+    }
+}
+
+/// A record's name, and how many records of that name come before it.
+pub type Key = (String, usize);
+
+/// The records of one version of a file.
+#[derive(Debug)]
+pub(crate) struct Records<'a> {
+    format: Format,
+    order: Vec<Key>,
+    by_key: HashMap<Key, &'a [u8]>,
+}
+
+impl<'a> Records<'a> {
+    pub fn parse(format: Format, content: &'a [u8]) -> Self {
+        let mut records = Self { format, order: Vec::new(), by_key: HashMap::new() };
+        let mut seen: HashMap<String, usize> = HashMap::new();
+        let (mut start, mut end, mut lines) = (0, 0, 0);
+        for line in content.split_inclusive(|byte| *byte == b'\n') {
+            (end, lines) = (end + line.len(), lines + 1);
+            let record = &content[start..end];
+            if format.is_complete(record, lines) || end == content.len() {
+                let name = format.name(&String::from_utf8_lossy(record));
+                let count = seen.entry(name.clone()).and_modify(|count| *count += 1).or_default();
+                records.order.push((name.clone(), *count));
+                records.by_key.insert((name, *count), record);
+                (start, lines) = (end, 0);
+            }
+        }
+        records
+    }
+
+    pub fn get(&self, key: &Key) -> Option<&'a [u8]> {
+        self.by_key.get(key).copied()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &'a [u8])> {
+        self.order.iter().map(|key| (key, self.by_key[key]))
+    }
+
+    /// The file with each record that `restore` accepts as it is in `before`, and the others as they are here.
+    pub fn merge(&self, before: &Self, restore: impl Fn(&Key) -> bool) -> Vec<u8> {
+        let mut merged = Vec::new();
+        let mut done = HashSet::new();
+        for key in before.order.iter().chain(&self.order).filter(|key| done.insert(*key)) {
+            let Some(record) = (if restore(key) { before } else { self }).get(key) else {
+                continue;
+            };
+            // The last record of a file may lack its terminator.
+            while !merged.is_empty() && !merged.ends_with(self.format.terminator()) {
+                merged.push(b'\n');
+            }
+            merged.extend_from_slice(record);
+        }
+        merged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn only_the_chosen_records_are_restored() {
+        for (format, before, now, expected) in [
+            (Format::Accounts, "a:1\nb:1", "a:2\nb:2\nx:2\nk:2\n", "a:1\nb:1\nk:2\n"),
+            (Format::Accounts, "a:1\na:2\nk:1\n", "a:3\n", "a:1\na:2\n"),
+            (Format::Diversions, "/a\n/b\n:\n", "k\n/c\np\n/x\n/y\np\n", "/a\n/b\n:\nk\n/c\np\n"),
+            (
+                Format::PathLast,
+                "root root 755 /a b\n",
+                "root adm 750 /a b\n",
+                "root root 755 /a b\n",
+            ),
+            (
+                Format::Debconf,
+                "Name: a\n",
+                "Name: k\n\nName: a\nValue: 1\n",
+                "Name: a\n\nName: k\n\n",
+            ),
+        ] {
+            let parse = |text: &'static str| Records::parse(format, text.as_bytes());
+            let merged = parse(now).merge(&parse(before), |(name, _)| name != "k");
+            assert_eq!(String::from_utf8(merged).unwrap(), expected, "{format:?}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(42), ..ProptestConfig::default() })]
+
+        #[test]
+        fn restoring_everything_gives_the_earlier_bytes(
+            format in prop::sample::select(vec![
+                Format::Packages, Format::Debconf, Format::Diversions, Format::PathLast, Format::Accounts, Format::Lines,
+            ]),
+            before in file(),
+            now in file(),
+        ) {
+            let (earlier, current) = (Records::parse(format, &before), Records::parse(format, &now));
+            prop_assert_eq!(current.merge(&earlier, |_| true), before.clone());
+            prop_assert_eq!(current.merge(&current, |_| false), now.clone());
+        }
+    }
+
+    fn file() -> impl Strategy<Value = Vec<u8>> {
+        let pieces: Vec<&[u8]> =
+            vec![b"\n", b"\n\n", b"Package: ", b"Name: ", b"a", b":", b" /", b"\xff"];
+        prop::collection::vec(prop::sample::select(pieces), 0..30)
+            .prop_map(|pieces| pieces.concat())
+    }
+}

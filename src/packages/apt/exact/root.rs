@@ -1,0 +1,319 @@
+//! Reads and writes the files of the machine without following symbolic links.
+//!
+//! Some directories in `/etc` and `/var` belong to service accounts, which can replace a subdirectory with a
+//! link. So every path is opened one component at a time, and a path with a link in its directory part does
+//! not exist.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs::{self, File, Permissions},
+    io::{self, Read},
+    ops::Deref,
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::{
+            self,
+            ffi::OsStrExt as _,
+            fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+        },
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustix::{
+    fs::{Mode, OFlags, Timespec, Timestamps, XattrFlags},
+    io::Errno,
+};
+
+use super::manifest::{Access, Entry, Kind, Stamp, decode, encode, split};
+
+/// The name of a file while it is written. It is fixed, so a later attempt removes what a power cut has left.
+const TEMPORARY: &str = ".lockkeeper-new";
+/// The kernel's limit for symbolic links in one path.
+const MAX_LINKS: u32 = 40;
+/// Only root can make these a link, and some administrators do, to move them to another disk.
+const MOVABLE: [&str; 6] =
+    ["/var", "/var/cache", "/var/cache/debconf", "/var/lib", "/var/lib/apt", "/var/lib/dpkg"];
+/// The kernel computes this attribute itself.
+const EVM: &[u8] = b"security.evm";
+
+/// The root directory of the managed system.
+#[derive(Debug)]
+pub struct Root {
+    path: PathBuf,
+    /// The directory that was opened last. Paths mostly come in sorted order.
+    last: Option<(String, Arc<OwnedFd>)>,
+    resolved: HashMap<String, String>,
+}
+
+/// A path that stays in its directory, even if somebody renames or replaces that directory.
+struct Pinned {
+    path: PathBuf,
+    _directory: Arc<OwnedFd>,
+}
+
+impl Deref for Pinned {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Root {
+    pub fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), last: None, resolved: HashMap::new() }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Resolves the links in the directory part of `path`, as dpkg does when it unpacks.
+    pub(crate) fn resolve_directory(&mut self, path: &str) -> String {
+        let (directory, name) = split(path);
+        format!("{}/{name}", self.resolve(directory))
+    }
+
+    /// Resolves all links in `path`.
+    pub fn resolve(&mut self, path: &str) -> String {
+        self.follow(path, MAX_LINKS)
+    }
+
+    fn follow(&mut self, path: &str, links_left: u32) -> String {
+        if path.is_empty() {
+            return String::new();
+        }
+        if let Some(known) = self.resolved.get(path) {
+            return known.clone();
+        }
+        let (directory, name) = split(path);
+        let directory = self.follow(directory, links_left);
+        let joined = format!("{directory}/{name}");
+        let resolved = match name {
+            "" | "." => directory,
+            _ if MOVABLE.contains(&joined.as_str()) => joined,
+            ".." => split(&directory).0.to_owned(),
+            _ => match fs::read_link(self.path.join(decode(&joined[1..]))) {
+                Ok(target) if links_left > 0 => {
+                    let base = if target.is_absolute() { "" } else { &directory };
+                    let target = encode(target.as_os_str().as_bytes());
+                    self.follow(&format!("{base}/{target}"), links_left - 1)
+                }
+                _ => joined,
+            },
+        };
+        self.resolved.insert(path.to_owned(), resolved.clone());
+        resolved
+    }
+
+    fn pin(&mut self, path: &str) -> io::Result<Pinned> {
+        let (directory, name) = split(path);
+        let opened = match &self.last {
+            Some((last, opened)) if last == directory => Arc::clone(opened),
+            _ => {
+                let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+                let mut opened = rustix::fs::open(&self.path, flags, Mode::empty())?;
+                let mut end = 0;
+                for part in directory.split('/').skip(1) {
+                    end += 1 + part.len();
+                    let is_movable = MOVABLE.contains(&&directory[..end]);
+                    let flags = if is_movable { flags } else { flags | OFlags::NOFOLLOW };
+                    opened = rustix::fs::openat(&opened, decode(part), flags, Mode::empty())?;
+                }
+                Arc::clone(&self.last.insert((directory.to_owned(), Arc::new(opened))).1)
+            }
+        };
+        let path = Path::new(&format!("/proc/self/fd/{}", opened.as_raw_fd())).join(decode(name));
+        Ok(Pinned { path, _directory: opened })
+    }
+
+    /// The state of a path, without a copy. Devices, sockets and pipes count as absent.
+    pub fn entry(&mut self, path: &str) -> io::Result<Option<Entry>> {
+        unless_absent(self.pin(path).and_then(|pinned| read_entry(&pinned))).map(Option::flatten)
+    }
+
+    /// The paths in a directory.
+    pub(crate) fn children(&mut self, directory: &str) -> io::Result<Vec<String>> {
+        self.list(directory)?.collect()
+    }
+
+    /// Whether a directory has a path that `accept` accepts. It may be huge, and is read only up to the first.
+    pub(crate) fn has_child(
+        &mut self,
+        directory: &str,
+        accept: impl Fn(&str) -> bool,
+    ) -> io::Result<bool> {
+        let found = self.list(directory)?.find(|child| child.as_deref().map_or(true, &accept));
+        Ok(found.transpose()?.is_some())
+    }
+
+    fn list(&mut self, directory: &str) -> io::Result<impl Iterator<Item = io::Result<String>>> {
+        let entries = self.pin(&format!("{directory}/.")).and_then(|pinned| fs::read_dir(&*pinned));
+        let entries = unless_absent(entries)?.into_iter().flatten();
+        Ok(entries
+            .map(move |entry| Ok(format!("{directory}/{}", encode(entry?.file_name().as_bytes())))))
+    }
+
+    /// Opens a regular file for reading.
+    pub fn open(&mut self, path: &str) -> io::Result<File> {
+        let file = open_entry(&self.pin(path)?)?;
+        if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    /// The content of a regular file; empty if there is none.
+    pub fn read(&mut self, path: &str) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        unless_absent(self.open(path).and_then(|mut file| file.read_to_end(&mut content)))?;
+        Ok(content)
+    }
+
+    /// Makes `path` what `entry` describes, atomically and durably. `content` is read for a regular file; if
+    /// it fails, `path` is unchanged.
+    pub fn write(&mut self, path: &str, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+        let pinned = self.pin(path)?;
+        let temporary = pinned.with_file_name(TEMPORARY);
+        unless_absent(fs::remove_file(&temporary).or_else(|_| fs::remove_dir(&temporary)))?;
+        let written =
+            create(&temporary, entry, content).and_then(|()| fs::rename(&temporary, &*pinned));
+        if written.is_err() {
+            let _ = fs::remove_file(&temporary);
+        }
+        written.and_then(|()| sync_directory(&pinned))
+    }
+
+    /// Changes owner, mode and extended attributes in place, which keeps hard links.
+    pub(crate) fn set_access(&mut self, path: &str, access: &Access) -> io::Result<()> {
+        let file = open_entry(&self.pin(path)?)?;
+        apply_access(&file, access)?;
+        file.sync_all()
+    }
+
+    /// Removes a file, a link or an empty directory, durably.
+    pub fn remove(&mut self, path: &str) -> io::Result<()> {
+        let pinned = self.pin(path)?;
+        if pinned.symlink_metadata()?.is_dir() {
+            self.last = None;
+            fs::remove_dir(&*pinned)?;
+        } else {
+            fs::remove_file(&*pinned)?;
+        }
+        sync_directory(&pinned)
+    }
+
+    pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (self.pin(from)?, self.pin(to)?);
+        fs::rename(&*from, &*to)?;
+        sync_directory(&to)
+    }
+}
+
+/// Turns the errors that mean "there is no such path" into `None`.
+pub(crate) fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+                || Errno::from_io_error(&error) == Some(Errno::LOOP) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+fn open_entry(path: &Path) -> io::Result<File> {
+    // Without NONBLOCK, a pipe in place of the file would block forever.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+fn read_entry(path: &Path) -> io::Result<Option<Entry>> {
+    let metadata = path.symlink_metadata()?;
+    let kind = if metadata.is_file() {
+        Kind::File { size: metadata.len() }
+    } else if metadata.is_dir() {
+        Kind::Directory
+    } else if metadata.is_symlink() {
+        Kind::Symlink { target: encode(path.read_link()?.as_os_str().as_bytes()) }
+    } else {
+        return Ok(None);
+    };
+    let mut xattrs = BTreeMap::new();
+    for name in xattr_names(|buffer| rustix::fs::llistxattr(path, buffer))? {
+        let value = read_sized(|buffer| rustix::fs::lgetxattr(path, decode(&name), buffer))?;
+        xattrs.insert(name, encode(&value));
+    }
+    let mode = metadata.mode() & 0o7777;
+    let access = Access { uid: metadata.uid(), gid: metadata.gid(), mode, xattrs };
+    let stamp = Stamp {
+        inode: metadata.ino(),
+        mtime: (metadata.mtime(), metadata.mtime_nsec()),
+        ctime: (metadata.ctime(), metadata.ctime_nsec()),
+    };
+    Ok(Some(Entry { kind, access, stamp, copy: None }))
+}
+
+type SizedCall = rustix::io::Result<usize>;
+
+/// Calls `read` with a small buffer, and if need be with one of the kernel's limit for extended attributes.
+fn read_sized(read: impl Fn(&mut [u8]) -> SizedCall) -> io::Result<Vec<u8>> {
+    let with = |mut buffer: Vec<u8>| read(&mut buffer).map(|size| buffer[..size].to_vec());
+    match with(vec![0; 256]) {
+        Err(Errno::NOTSUP) => Ok(Vec::new()),
+        Err(Errno::RANGE) => Ok(with(vec![0; 64 << 10])?),
+        result => Ok(result?),
+    }
+}
+
+fn xattr_names(list: impl Fn(&mut [u8]) -> SizedCall) -> io::Result<Vec<String>> {
+    let names = read_sized(list)?;
+    let names = names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != EVM);
+    Ok(names.map(encode).collect())
+}
+
+fn create(path: &Path, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+    let file = match &entry.kind {
+        Kind::Symlink { target } => {
+            unix::fs::symlink(decode(target), path)?;
+            unix::fs::lchown(path, Some(entry.access.uid), Some(entry.access.gid))?;
+            return entry.access.xattrs.iter().try_for_each(|(name, value)| {
+                let (name, value) = (decode(name), decode(value));
+                Ok(rustix::fs::lsetxattr(path, name, value.as_bytes(), XattrFlags::empty())?)
+            });
+        }
+        Kind::Directory => {
+            rustix::fs::mkdir(path, Mode::RWXU)?;
+            open_entry(path)?
+        }
+        Kind::File { .. } => {
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+            io::copy(content, &mut file)?;
+            file
+        }
+    };
+    apply_access(&file, &entry.access)?;
+    let time = Timespec { tv_sec: entry.stamp.mtime.0, tv_nsec: entry.stamp.mtime.1 };
+    rustix::fs::futimens(&file, &Timestamps { last_access: time, last_modification: time })?;
+    file.sync_all()
+}
+
+/// The owner comes first, because changing it clears the setuid bit and capabilities.
+fn apply_access(file: &File, access: &Access) -> io::Result<()> {
+    unix::fs::fchown(file, Some(access.uid), Some(access.gid))?;
+    for name in xattr_names(|buffer| rustix::fs::flistxattr(file, buffer))? {
+        // SELinux does not allow a file without a label.
+        if !access.xattrs.contains_key(&name) && name != "security.selinux" {
+            rustix::fs::fremovexattr(file, decode(&name))?;
+        }
+    }
+    file.set_permissions(Permissions::from_mode(access.mode))?;
+    for (name, value) in &access.xattrs {
+        rustix::fs::fsetxattr(file, decode(name), decode(value).as_bytes(), XattrFlags::empty())?;
+    }
+    Ok(())
+}

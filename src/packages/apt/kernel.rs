@@ -1,0 +1,22 @@
+//! Compares the running kernel with those that dpkg has installed.
+
+use lockkeeper_boot::boot_loader;
+use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_host::{boot::is_container, layout::Layout};
+
+use super::installed;
+use crate::kernel::{in_boot, judge, running};
+
+/// Is a kernel installed that is newer than the running one? Containers run their host's: `No`.
+pub async fn evidence(layout: &Layout) -> Evidence {
+    if is_container(layout) {
+        return Evidence::No;
+    }
+    match installed::query(layout).await {
+        Ok(packages) => {
+            let next = boot_loader::next_kernel(layout);
+            judge(&running(), &in_boot(layout, &packages), next.as_deref())
+        }
+        Err(error) => Evidence::Unknown { why: format!("cannot list the kernels: {error}") },
+    }
+}

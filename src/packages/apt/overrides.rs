@@ -1,0 +1,61 @@
+//! dpkg's list of files with other owners (`dpkg-statoverride(1)`): dpkg installs nothing while it names a user
+//! or a group that is gone.
+
+use std::fs;
+
+use lockkeeper_host::layout::Layout;
+
+/// The sentence about the first such line.
+#[must_use]
+pub(super) fn against(layout: &Layout) -> Option<String> {
+    let read = |path: &str| fs::read_to_string(layout.at(path)).unwrap_or_default();
+    let list = read("var/lib/dpkg/statoverride");
+    if list.trim().is_empty() {
+        return None;
+    }
+    let (users, groups) = (read("etc/passwd"), read("etc/group"));
+    let has = |names: &str, name: &str| {
+        name.starts_with('#') || names.lines().any(|line| line.split(':').next() == Some(name))
+    };
+    // Users of a directory service are in no file.
+    let is_elsewhere = layout.is_running_system() && has_other_sources(&read("etc/nsswitch.conf"));
+    list.lines().find_map(|line| {
+        let mut words = line.splitn(4, ' ');
+        let (user, group, _, path) = (words.next()?, words.next()?, words.next()?, words.next()?);
+        let (kind, name) = if !has(&users, user) {
+            ("user", user)
+        } else if !has(&groups, group) {
+            ("group", group)
+        } else {
+            return None;
+        };
+        (!is_elsewhere).then(|| {
+            format!(
+                "dpkg installs nothing, since the {kind} {name}, whom it is to give {path} to, is gone: \
+                 dpkg-statoverride --remove {path}"
+            )
+        })
+    })
+}
+
+/// Does `nsswitch.conf` name others than those that every system has?
+fn has_other_sources(text: &str) -> bool {
+    let lines = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("passwd:").or_else(|| line.strip_prefix("group:")));
+    let mut words = lines.flat_map(str::split_whitespace);
+    words.any(|word| !["files", "compat", "systemd"].contains(&word) && !word.starts_with('['))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_other_sources_may_know_more_users() {
+        assert!(!has_other_sources(
+            "passwd:         files systemd\ngroup: files [SUCCESS=merge] systemd\n"
+        ));
+        assert!(has_other_sources("hosts: files dns\npasswd: files sss\n"));
+    }
+}

@@ -1,0 +1,61 @@
+//! Which packages have a file, as dpkg says.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_host::layout::Layout;
+
+use super::{AptError, apt_get};
+
+/// The packages that have these files, by file. What no package has is left out.
+pub async fn owners(
+    layout: &Layout,
+    files: &[String],
+) -> Result<BTreeMap<String, Vec<String>>, AptError> {
+    // dpkg knows a file by the name it was packed under, with /usr or without, and takes patterns.
+    let patterns = files.iter().map(|file| format!("*{}", escaped(without_usr(file))));
+    let done = apt_get::dpkg_query(layout).arg("-S").args(patterns).finish().await?;
+    Ok(parse(&done.stdout, files))
+}
+
+fn without_usr(file: &str) -> &str {
+    file.strip_prefix("/usr").filter(|rest| rest.starts_with('/')).unwrap_or(file)
+}
+
+fn escaped(text: &str) -> String {
+    let special = |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\');
+    text.chars().flat_map(|c| special(c).then_some('\\').into_iter().chain([c])).collect()
+}
+
+/// Lines such as `nginx-core, nginx-light: /usr/sbin/nginx`.
+fn parse(said: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
+    let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (names, path) in said.lines().filter_map(|line| line.split_once(": /")) {
+        let path = format!("/{path}");
+        for file in files.iter().filter(|file| without_usr(file) == without_usr(&path)) {
+            let names =
+                names.split(", ").map(|name| name.split(':').next().unwrap_or(name).to_owned());
+            owners.entry(file.clone()).or_default().extend(names);
+        }
+    }
+    owners
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_found_with_usr_and_without() {
+        let files = ["/usr/lib/systemd/system/a.service", "/sbin/b", "/opt/c"].map(str::to_owned);
+        let said = "a:amd64, a-more: /lib/systemd/system/a.service\nb: /usr/sbin/b\n\
+                    diversion by b from: /usr/sbin/b\nother: /x/usr/sbin/b\n";
+        let found = parse(said, &files);
+        assert_eq!(found["/usr/lib/systemd/system/a.service"], ["a", "a-more"]);
+        assert!(
+            found["/sbin/b"].contains(&"b".to_owned())
+                && !found["/sbin/b"].contains(&"other".to_owned())
+        );
+        assert!(!found.contains_key("/opt/c"));
+        assert_eq!(escaped("/a[1]*\\"), "/a\\[1\\]\\*\\\\");
+    }
+}

@@ -1,0 +1,46 @@
+//! Runs apt's and dpkg's programs so that they ask no questions.
+
+use std::path::PathBuf;
+
+use lockkeeper_host::{command::Command, layout::Layout};
+
+use super::AptError;
+
+/// A program of the packaging system, told to ask nobody anything.
+#[must_use]
+pub fn program(layout: &Layout, name: &str) -> Command {
+    let command = Command::new(name)
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .env("DEBIAN_PRIORITY", "critical")
+        .env("NEEDRESTART_SUSPEND", "1")
+        .env("APT_LISTCHANGES_FRONTEND", "none")
+        .env("APT_LISTBUGS_FRONTEND", "none")
+        .env("UCF_FORCE_CONFFOLD", "1");
+    let command = match layout.apt_config() {
+        Some(file) => command.env("APT_CONFIG", file),
+        None => command,
+    };
+    if layout.with_services() {
+        return command;
+    }
+    // systemctl then does nothing but enable and disable: ENVIRONMENT.md of systemd.
+    command.env("SYSTEMD_OFFLINE", "1")
+}
+
+/// The paths that apt's own configuration has for these (`Dir::Etc::SourceList/f`).
+pub async fn configured<const N: usize>(
+    layout: &Layout,
+    keys: [&str; N],
+) -> Result<[PathBuf; N], AptError> {
+    let names: Vec<String> = (0..N).map(|at| format!("P{at}")).collect();
+    let asked = names.iter().map(String::as_str).zip(keys).flat_map(|(name, key)| [name, key]);
+    let shell = program(layout, "apt-config").arg("shell").args(asked).output().await?;
+    let value = |name: &String| {
+        let quoted = shell.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        quoted.and_then(|text| text.strip_prefix('\'')?.strip_suffix('\'')).map(PathBuf::from)
+    };
+    let paths: Option<Vec<PathBuf>> = names.iter().map(value).collect();
+    paths
+        .and_then(|paths| paths.try_into().ok())
+        .ok_or_else(|| AptError::Output { program: "apt-config", line: shell.clone() })
+}

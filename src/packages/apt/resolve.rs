@@ -1,0 +1,106 @@
+//! What should this node install? The answer of apt, as an exact set with digests.
+
+use lockkeeper_config::settings::Phased;
+use lockkeeper_core::packages::{
+    choice::Rules,
+    plan::{PackageChange, Plan},
+};
+use lockkeeper_host::layout::Layout;
+
+use super::{
+    AptError,
+    kept_back::reasons,
+    releases::Known,
+    removals,
+    search::{Search, exact, file_of},
+    simulation::{Install, Simulation},
+    space,
+    uris::{self, Uri},
+};
+use crate::Resolved;
+
+/// The plan the private lists give now, by these rules, as far as there is room for it. Holds and pins of the
+/// system are respected; nothing is ever replaced by an older version. `secured`: there must be room for the
+/// rollback, too. `with_stale`: the installed packages, as apt saw them with the lists of broken sources.
+pub async fn resolve(
+    layout: &Layout,
+    rules: &Rules,
+    phased: Phased,
+    secured: bool,
+    with_stale: Known,
+) -> Result<Resolved, AptError> {
+    let mut search = Search::begin(layout, rules, phased, with_stale).await?;
+    // What is left out may take others with it, which makes room again: so it is one at first.
+    let mut most = 1;
+    let plan = loop {
+        search.settle(layout, rules, phased).await?;
+        let plan = plan(layout, &search.found).await?;
+        let Some(wanted) = &plan else { break plan };
+        let without = space::too_much(layout, wanted, secured, most).await?;
+        if without.is_empty() {
+            break plan;
+        }
+        search.leave_out(without)?;
+        search.look_again(layout, phased).await?;
+        most *= 2;
+    };
+    Ok(Resolved { plan, kept_back: reasons::explain(layout, rules, &search, phased).await? })
+}
+
+async fn plan(layout: &Layout, found: &Simulation) -> Result<Option<Plan>, AptError> {
+    let installs = &found.installs;
+    if installs.is_empty() {
+        return Ok(None);
+    }
+    let files = uris::look_up(layout, installs.iter().map(exact)).await?;
+    let packages = installs.iter().map(|install| change(install, &files));
+    let plan = Plan::new(packages.collect::<Result<_, _>>()?);
+    let removes = removals::of(layout, &found.removes).await?;
+    Ok(plan.map(|plan| plan.removing(removes)))
+}
+
+fn change(install: &Install, files: &[Uri]) -> Result<PackageChange, AptError> {
+    let file = file_of(install, files);
+    let (Some(size), Some(sha256)) = (file.map(|f| f.size), file.and_then(|f| f.sha256.clone()))
+    else {
+        return Err(AptError::NoDigest { package: format!("{} {}", install.name, install.to) });
+    };
+    Ok(PackageChange {
+        name: install.name.clone(),
+        arch: install.arch.clone(),
+        from: install.from.clone(),
+        to: install.to.clone(),
+        sha256,
+        size,
+        origin: install.origin.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apt::simulation;
+
+    #[test]
+    fn recorded_output_for_a_cpu_variant_gives_a_change_and_a_reinstall() {
+        let upgrade =
+            include_str!("../../../tests/fixtures/apt/debian-testing/variant-upgrade.txt");
+        let files = include_str!("../../../tests/fixtures/apt/debian-testing/variant-uris.txt");
+        let installs = simulation::parse(upgrade).unwrap().installs;
+        let [update, same] = &installs[..] else { panic!("{installs:?}") };
+        assert!(same.is_reinstall() && !update.is_reinstall());
+        let found = change(update, &uris::parse(files).unwrap()).unwrap();
+        assert_eq!((&*found.name, &*found.arch, &*found.to), ("lab-fast", "amd64", "1:2.0"));
+        assert!(files.contains(&format!("_amd64v3.deb {} SHA256:{}", found.size, found.sha256)));
+    }
+
+    #[test]
+    fn a_package_without_a_sha256_makes_no_plan() {
+        let install =
+            simulation::parse("Inst a [1] (2 Lab:stable [all])").unwrap().installs.remove(0);
+        for lines in ["", "'x' a_2_all.deb 5 MD5Sum:0", "'x' a_2_amd64.deb 5 SHA256:0"] {
+            let files = uris::parse(lines).unwrap();
+            assert!(matches!(change(&install, &files), Err(AptError::NoDigest { .. })), "{lines}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Saves the packages that a canary has verified while they soak, because most archives keep only the newest
+//! version. A follower would otherwise never get a package whose versions come faster than `canary.soak`.
+//!
+//! A check saves its new packages as one batch: a flat repository below [`Layout::soaking`]. Later checks add
+//! the batches that have a ripe version to apt's sources, so resolving and staging work as for any archive.
+
+use std::{fs, path::Path};
+
+use lockkeeper_core::{
+    error::chain,
+    packages::{
+        canary::Ripe,
+        choice::{Code, KeptBack, Origins},
+        deb_version,
+        plan::{PackageChange, Plan},
+    },
+};
+use lockkeeper_host::{layout::Layout, state_file};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    AptError,
+    download::download,
+    durable, installed,
+    repository::{self, Repository},
+};
+
+const SCHEMA: u32 = 1;
+/// Written last: a batch without it is incomplete.
+const MANIFEST: &str = "batch.json";
+
+#[derive(Serialize, Deserialize)]
+struct Batch {
+    schema: u32,
+    /// The value of `packages.origins` that allowed these files.
+    origins: String,
+    plan: Plan,
+}
+
+/// The saved packages of a follower.
+pub(super) struct Store<'a> {
+    layout: &'a Layout,
+    ripe: &'a Ripe,
+    origins: String,
+    batches: Vec<Plan>,
+}
+
+impl<'a> Store<'a> {
+    /// Reads the batches, and deletes those that are damaged or of no more use.
+    pub(super) async fn open(
+        layout: &'a Layout,
+        ripe: &'a Ripe,
+        origins: &Origins,
+    ) -> Result<Self, AptError> {
+        let mut store = Self { layout, ripe, origins: format!("{origins:?}"), batches: Vec::new() };
+        for entry in fs::read_dir(layout.soaking()).into_iter().flatten().flatten() {
+            match store.load(&entry.path()).await? {
+                Some(batch) => store.batches.push(batch),
+                None => durable::remove(&entry.path())?,
+            }
+        }
+        Ok(store)
+    }
+
+    async fn load(&self, directory: &Path) -> Result<Option<Plan>, AptError> {
+        let manifest = state_file::read::<Batch>(&directory.join(MANIFEST), SCHEMA);
+        let Ok(Some(Batch { origins, plan, .. })) = manifest else { return Ok(None) };
+        let have = installed::query(self.layout).await?;
+        let is_useful = |package: &PackageChange| {
+            let current = installed::find(&have, package).filter(|have| have.is_complete());
+            // A halted canary group lists no versions, but they count again after `resume`.
+            (self.ripe.halted.is_some() || self.is_ripe(package) || self.is_soaking(package))
+                && current
+                    .is_none_or(|have| deb_version::compare(&package.to, &have.version).is_gt())
+        };
+        let keep = origins == self.origins
+            && plan.packages.iter().any(is_useful)
+            && repository::verify(&Repository::soaking(self.layout, &plan)).await.is_ok();
+        Ok(keep.then_some(plan))
+    }
+
+    /// Lines for apt's sources.list.
+    pub(super) fn sources(&self) -> Vec<String> {
+        let has_ripe = |batch: &&Plan| batch.packages.iter().any(|package| self.is_ripe(package));
+        let source = |batch| repository::source(Repository::soaking(self.layout, batch).dir());
+        self.batches.iter().filter(has_ripe).map(source).collect()
+    }
+
+    /// Names the original archive for each saved package of `plan`. It tells security updates from others.
+    pub(super) fn restore_origins(&self, plan: &mut Plan) {
+        for package in &mut plan.packages {
+            if let Some(saved) = self.saved().find(|saved| saved.sha256 == package.sha256) {
+                package.origin.clone_from(&saved.origin);
+            }
+        }
+    }
+
+    /// Whether a package that waits for the canary has a soaking version that is not saved.
+    pub(super) fn lacks_any(&self, kept_back: &[KeptBack]) -> bool {
+        kept_back.iter().filter(|kept| kept.why.code == Code::Canary).any(|kept| {
+            let name = format!("{}:{}", kept.name, kept.arch);
+            let is_saved =
+                |version: &String| self.saved().any(|p| key(p) == name && p.to == *version);
+            self.ripe.later.get(&name).is_some_and(|soaking| !soaking.keys().all(is_saved))
+        })
+    }
+
+    /// Saves the soaking packages of `future`, the plan for the time when all of them are ripe. A failure only
+    /// costs the copy, so it does not fail the check.
+    pub(super) async fn save(&self, future: Result<Option<Plan>, AptError>) {
+        let saved = async {
+            let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();
+            packages.retain(|package| {
+                self.is_soaking(package) && self.saved().all(|saved| saved.sha256 != package.sha256)
+            });
+            let Some(plan) = Plan::new(packages) else { return Ok(()) };
+            let batch = Repository::soaking(self.layout, &plan);
+            durable::folder(&self.layout.soaking())?;
+            durable::fresh_folder(batch.dir())?;
+            download(self.layout, &batch).await?;
+            repository::verify(&batch).await?;
+            repository::build(self.layout, &batch).await?;
+            batch.sync()?;
+            let manifest = Batch { schema: SCHEMA, origins: self.origins.clone(), plan };
+            Ok::<(), AptError>(state_file::write(&batch.dir().join(MANIFEST), &manifest)?)
+        };
+        if let Err(error) = saved.await {
+            tracing::warn!("cannot save the packages that are soaking: {}", chain(&error));
+        }
+    }
+
+    fn saved(&self) -> impl Iterator<Item = &PackageChange> {
+        self.batches.iter().flat_map(|batch| &batch.packages)
+    }
+
+    fn is_ripe(&self, package: &PackageChange) -> bool {
+        self.ripe.allowed.get(&key(package)).is_some_and(|all| all.contains(&package.to))
+    }
+
+    fn is_soaking(&self, package: &PackageChange) -> bool {
+        self.ripe.later.get(&key(package)).is_some_and(|all| all.contains_key(&package.to))
+    }
+}
+
+fn key(package: &PackageChange) -> String {
+    format!("{}:{}", package.name, package.arch)
+}

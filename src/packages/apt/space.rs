@@ -1,0 +1,379 @@
+//! Is there room for a plan, on each file system it touches, and what of it goes in where there is not?
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::packages::{
+    choice::{Code, Objection},
+    plan::{PackageChange, Plan},
+};
+use lockkeeper_host::{layout::Layout, mounts::mount_point};
+
+use super::{
+    AptError, apt_get, control, installed,
+    old_kernels::{self, is_kernel},
+    plans, simulation, way_back,
+};
+use crate::{
+    error::and,
+    file_system::{self, Need},
+    lack::{Lack, Scarce},
+};
+
+/// An unknown package has a file for so many bytes of it, about: the headers of a kernel have more than any
+/// other.
+const BYTES_A_FILE: u64 = 4 << 10;
+/// What a kernel has in /boot: itself, its initial RAM disk, its configuration and its symbols.
+const FILES_OF_KERNEL: u64 = 4;
+/// Lists, index and documents of a stage.
+const FILES_OF_STAGE: u64 = 40;
+
+/// What one package takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Size {
+    /// Its archive, and that of the version it replaces where the rollback must be secured.
+    archives: u64,
+    /// Unpacked.
+    new: u64,
+    /// Unpacked, the version it replaces.
+    old: u64,
+    /// Files that it brings.
+    files: u64,
+    /// It is installed in no version.
+    is_new: bool,
+    /// It carries a kernel.
+    kernel: bool,
+    /// It has the initial RAM disk recreated.
+    ramdisk: bool,
+}
+
+/// What some packages take together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Load {
+    archives: u64,
+    count: u64,
+    /// Growth of all packages that grow.
+    growth: u64,
+    /// The largest new version: dpkg unpacks it beside the old one.
+    largest: u64,
+    /// All new versions.
+    whole: u64,
+    /// Files of packages that are new.
+    files: u64,
+    /// Those of the one with most: dpkg unpacks them beside the old ones.
+    most_files: u64,
+    kernels: u64,
+    ramdisk: bool,
+}
+
+impl Load {
+    fn with(self, size: &Size) -> Self {
+        Self {
+            archives: self.archives.saturating_add(size.archives),
+            count: self.count + 1,
+            growth: self.growth.saturating_add(size.new.saturating_sub(size.old)),
+            largest: self.largest.max(size.new),
+            whole: self.whole.saturating_add(size.new),
+            files: self.files + if size.is_new { size.files } else { 0 },
+            most_files: self.most_files.max(if size.is_new { 0 } else { size.files }),
+            kernels: self.kernels + u64::from(size.kernel),
+            ramdisk: self.ramdisk || size.ramdisk,
+        }
+    }
+
+    fn of<'a>(sizes: impl IntoIterator<Item = &'a Size>) -> Self {
+        sizes.into_iter().fold(Self::default(), Self::with)
+    }
+
+    /// What is in /boot of it.
+    fn in_boot(&self, boot: Boot) -> u64 {
+        let ramdisk = if self.ramdisk { boot.ramdisk } else { 0 };
+        self.kernels.saturating_mul(boot.kernel).saturating_add(ramdisk)
+    }
+
+    fn needs(&self, layout: &Layout, boot: Boot) -> Vec<Need> {
+        let system = self.growth.saturating_add(self.largest);
+        let stage = if self.count == 0 { 0 } else { FILES_OF_STAGE + 2 * self.count };
+        vec![
+            Need::new(layout.plans(), self.archives).with_files(stage),
+            Need::new(layout.at("usr"), system).with_files(self.files + self.most_files),
+            Need::new(layout.at("boot"), self.in_boot(boot))
+                .with_files(self.kernels * FILES_OF_KERNEL + u64::from(self.ramdisk)),
+        ]
+    }
+}
+
+/// Refuses a plan that would run a file system full: archives to download (into `state`), growth of
+/// the system, kernels in /boot; each with something to spare. `earlier`: bytes that the rollback takes.
+pub async fn check(layout: &Layout, plan: &Plan, earlier: u64) -> Result<(), AptError> {
+    match lack(layout, plan, earlier).await? {
+        None => Ok(()),
+        Some(lack) => refuse(layout, lack).await,
+    }
+}
+
+/// The file system that is too small for a plan, if there is one.
+pub async fn lack(layout: &Layout, plan: &Plan, earlier: u64) -> Result<Option<Lack>, AptError> {
+    let sizes = sizes(layout, plan).await?;
+    let mut needs = Load::of(&sizes).needs(layout, Boot::of(layout));
+    needs.push(Need::new(layout.plans(), earlier));
+    file_system::lack(needs)
+}
+
+/// Refuses a plan that there is no room for beside all that it replaces: a snapshot keeps that.
+pub(crate) async fn check_beside(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
+    let load = Load::of(&sizes(layout, plan).await?);
+    let bytes = load.whole.saturating_add(load.in_boot(Boot::of(layout)));
+    let lack = || file_system::lack(vec![Need::new(layout.at("usr"), bytes)]);
+    make_room(layout, lack()?.as_ref())?;
+    match lack()? {
+        None => Ok(()),
+        Some(lack) => refuse(layout, lack).await,
+    }
+}
+
+/// Deletes the kept rollback of the last update, if it lies on the file system that is too small.
+pub(crate) fn make_room(layout: &Layout, lack: Option<&Lack>) -> Result<(), AptError> {
+    if lack.is_some_and(|lack| lack.mount == mount_point(&layout.plans())) {
+        plans::discard_kept(layout, "the next update needs the space")?;
+    }
+    Ok(())
+}
+
+async fn refuse(layout: &Layout, lack: Lack) -> Result<(), AptError> {
+    let remedies = remedies(layout, &lack).await;
+    Err(AptError::Space { lack, remedies })
+}
+
+/// Why the versions that a plan replaces are not kept.
+pub(crate) async fn no_room_for_way_back(layout: &Layout, lack: &Lack) -> String {
+    let remedies = and(&remedies(layout, lack).await);
+    format!("{} has no room for it{remedies}", lack.mount.display())
+}
+
+/// The packages of a plan that there is no room for, each with the reason, `most` at most: what is left out
+/// may take others with it. Security updates come before others, and small ones before large ones.
+/// `secured`: the rollback must have room, too.
+pub(super) async fn too_much(
+    layout: &Layout,
+    plan: &Plan,
+    secured: bool,
+    most: usize,
+) -> Result<Vec<(PackageChange, Objection)>, AptError> {
+    let mut sizes = sizes(layout, plan).await?;
+    if secured {
+        let have = installed::query(layout).await?;
+        for (size, package) in sizes.iter_mut().zip(&plan.packages) {
+            size.archives = size.archives.saturating_add(way_back::bytes_of(&have, package));
+        }
+    }
+    let boot = Boot::of(layout);
+    let staged = staged(layout)?;
+    let lack = |load: Load| file_system::lack_beside(load.needs(layout, boot), &staged);
+    if lack(Load::of(&sizes))?.is_none() {
+        return Ok(Vec::new());
+    }
+    let mut wanted: Vec<_> = plan.packages.iter().zip(&sizes).collect();
+    let is_security = |package: &PackageChange| package.origin.to_lowercase().contains("security");
+    wanted.sort_by_key(|(package, size)| {
+        (!is_security(package), size.archives.saturating_add(size.new))
+    });
+    let (mut load, mut out) = (Load::default(), Vec::new());
+    let mut known: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
+    for (package, size) in wanted {
+        let more = load.with(size);
+        match lack(more)? {
+            None => load = more,
+            Some(lack) if out.len() < most => {
+                if !known.contains_key(&lack.mount) {
+                    known.insert(lack.mount.clone(), remedies(layout, &lack).await);
+                }
+                let remedies = known.get(&lack.mount).map_or(&[][..], Vec::as_slice);
+                let why = objection(layout, &lack, Load::default().with(size), boot, remedies);
+                out.push((package.clone(), why));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(out)
+}
+
+/// It names no number that changes from one look to the next.
+fn objection(
+    layout: &Layout,
+    lack: &Lack,
+    alone: Load,
+    boot: Boot,
+    remedies: &[String],
+) -> Objection {
+    let on_it = |need: &Need| mount_point(need.path()) == lack.mount;
+    let needs = alone.needs(layout, boot).into_iter().filter(on_it);
+    let (bytes, files) =
+        needs.fold((0, 0), |(bytes, files), need| (bytes + need.bytes(), files + need.files()));
+    let much = match lack.of {
+        Scarce::Bytes => format!("{} MB", bytes.div_ceil(1_000_000)),
+        Scarce::Inodes => format!("{files} inodes"),
+    };
+    let (mount, remedies) = (lack.mount.display(), and(remedies));
+    Objection::new(Code::Space, format!("{mount} has no room for it: it takes {much}{remedies}"))
+}
+
+/// The space that a new stage may free: older stages, and the kept rollback.
+fn staged(layout: &Layout) -> Result<Need, AptError> {
+    let mut taken = Need::new(layout.plans(), 0);
+    for id in plans::all(layout)? {
+        if !plans::is_needed(layout, &id) {
+            let replaced = file_system::taken_by(&layout.plan(&id).join(plans::REPLACED));
+            taken = taken.and(&file_system::taken_by(&layout.plan(&id)).without(&replaced));
+        }
+    }
+    Ok(taken)
+}
+
+/// What an admin can do about it.
+async fn remedies(layout: &Layout, lack: &Lack) -> Vec<String> {
+    let mut remedies = Vec::new();
+    let old_kernels = old_kernels(layout, &lack.mount).await;
+    if !old_kernels.is_empty() {
+        remedies.push(format!("`apt-get autoremove` would remove {}", old_kernels.join(", ")));
+    }
+    let cache = layout.at("var/cache/apt/archives");
+    if lack.of == Scarce::Bytes
+        && mount_point(&cache) == lack.mount
+        && file_system::taken_by(&cache).bytes() >= lack.short()
+    {
+        remedies.push("`apt-get clean` would make room".to_owned());
+    }
+    remedies
+}
+
+/// The kernels that apt would remove as no longer needed, if they lie on that file system: never the
+/// running one, nor the one before.
+async fn old_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
+    if mount_point(&layout.at("boot")) != mount {
+        return Vec::new();
+    }
+    let ask = old_kernels::unneeded(layout).finish().await;
+    // A hint for people: where apt does not give it, the refusal stands without.
+    let found = ask.ok().and_then(|done| simulation::parse(&done.stdout).ok()).unwrap_or_default();
+    found.removes.into_iter().filter(|name| is_kernel(name)).collect()
+}
+
+/// What each package of a plan takes, by the lists and by dpkg's record.
+async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
+    let exact = plan.packages.iter().map(super::installed::exact_name);
+    let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
+    let done = show.finish().await?;
+    if !done.status.success() {
+        let said = super::sources::complaint(done.said());
+        return Err(AptError::Said { doing: "looking up the plan's packages", said });
+    }
+    let installed = installed::query(layout).await?;
+    let stanzas = control::stanzas(&done.stdout);
+    let bytes: BTreeMap<_, _> = stanzas
+        .filter_map(|stanza| Some((control::identity(stanza)?, control::installed_bytes(stanza))))
+        .collect();
+    let size = |wanted: &PackageChange| {
+        let identity = (wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str());
+        let new = bytes.get(&identity).copied().unwrap_or(0);
+        let have = installed::find(&installed, wanted).filter(|have| !have.is_gone());
+        let info = |kind| installed::info(layout, &wanted.name, &wanted.arch, kind);
+        let list = have.and_then(|_| info("list"));
+        let files = list.map(|list| list.lines().count() as u64);
+        Size {
+            archives: wanted.size,
+            new,
+            old: have.map_or(0, |have| have.bytes),
+            files: files.unwrap_or(new / BYTES_A_FILE),
+            is_new: have.is_none(),
+            kernel: is_kernel(&wanted.name),
+            ramdisk: ["postinst", "triggers"]
+                .iter()
+                .any(|kind| info(kind).is_some_and(|text| text.contains("update-initramfs"))),
+        }
+    };
+    Ok(plan.packages.iter().map(size).collect())
+}
+
+/// What the largest kernel takes in /boot, which the next one will, too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Boot {
+    /// With all that is there for it.
+    kernel: u64,
+    /// Its initial RAM disk, of which a second one is made before the first is replaced.
+    ramdisk: u64,
+}
+
+impl Boot {
+    fn of(layout: &Layout) -> Self {
+        let entries = fs::read_dir(layout.at("boot")).into_iter().flatten().flatten();
+        let files: Vec<(String, u64)> = entries
+            .filter_map(|entry| {
+                let meta = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+                Some((entry.file_name().into_string().ok()?, meta.size()))
+            })
+            .collect();
+        let mut boot = Self::default();
+        for release in files.iter().filter_map(|(name, _)| name.strip_prefix("vmlinuz")) {
+            let own = files.iter().filter(|(name, _)| name.ends_with(release));
+            boot.kernel = boot.kernel.max(own.map(|(_, size)| size).sum());
+        }
+        let ramdisks = files.iter().filter(|(name, _)| name.starts_with("initrd.img-"));
+        boot.ramdisk = ramdisks.map(|(_, size)| *size).max().unwrap_or(0);
+        boot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shrinking_package_does_not_make_room_and_the_largest_counts_twice() {
+        let size = |old, new| Size { new, old, ..Size::default() };
+        let load = Load::of(&[size(10, 30), size(100, 1), size(0, 5)]);
+        assert_eq!((load.growth, load.largest, load.whole), (25, 30, 36));
+    }
+
+    #[test]
+    fn a_kernel_takes_all_that_is_named_after_it_and_a_new_ramdisk_lies_beside_the_old_one() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("boot")).unwrap();
+        for (name, bytes) in [
+            ("vmlinuz-1-a", 10),
+            ("initrd.img-1-a", 50),
+            ("System.map-1-a", 5),
+            ("vmlinuz-2-a", 12),
+            ("initrd.img-2-a", 40),
+            ("grubenv", 1000),
+        ] {
+            fs::write(dir.path().join("boot").join(name), vec![0; bytes]).unwrap();
+        }
+        let layout = Layout::rooted(dir.path(), dir.path(), dir.path());
+        let boot = Boot::of(&layout);
+        assert_eq!(boot, Boot { kernel: 65, ramdisk: 50 });
+        let kernel = Size { kernel: true, ..Size::default() };
+        let udev = Size { ramdisk: true, ..Size::default() };
+        let taken = |sizes: &[Size]| Load::of(sizes).in_boot(boot);
+        assert_eq!(taken(&[kernel, Size::default()]), 65);
+        assert_eq!(taken(&[udev, udev]), 50);
+        assert_eq!(taken(&[kernel, kernel, udev]), 180);
+    }
+
+    #[test]
+    fn only_packages_with_a_kernel_in_them_need_boot() {
+        for (name, expected) in [
+            ("linux-image-6.1.0-56-amd64", true),
+            ("linux-image-unsigned-6.8.0-51-generic", true),
+            ("linux-image-amd64", false),
+            ("linux-image-generic", false),
+            ("linux-base", false),
+        ] {
+            assert_eq!(is_kernel(name), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The package lists that apt would fetch (`apt-get indextargets`).
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_host::layout::Layout;
+
+use super::{AptError, apt_get, entries::Entry};
+
+/// One list of packages, as the system's sources name it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    /// What names it.
+    pub entry: Entry,
+    /// Where the archive's Release file is (`http://deb.example.com/debian/dists/bookworm/`).
+    pub base: String,
+    /// How apt names the archive in its messages (`http://deb.example.com/debian bookworm`).
+    pub name: String,
+    /// What the names of its files among the lists begin with.
+    pub files: String,
+    /// The list's file, without the extension of its compression.
+    pub list: PathBuf,
+}
+
+const FIELDS: &str = "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)";
+
+/// All lists that the system's sources name, fetched or not; or apt's errors if it cannot read the
+/// sources.
+pub(super) async fn all(layout: &Layout) -> Result<Result<Vec<Target>, String>, AptError> {
+    let query = apt_get::with_our_lists(layout, "apt-get")
+        .args(["indextargets", "--no-release-info", "--format", FIELDS])
+        .arg("Identifier: Packages");
+    let done = query.finish().await?;
+    if !done.status.success() {
+        return Ok(Err(done.stderr));
+    }
+    Ok(Ok(done.stdout.lines().filter_map(target).collect()))
+}
+
+fn target(line: &str) -> Option<Target> {
+    let fields = line.split('\t').map(|field| if field.starts_with("$(") { "" } else { field });
+    let fields: Vec<&str> = fields.collect();
+    let [entry, base, address, release, file, key] = fields.as_slice() else { return None };
+    let (path, place) = entry.rsplit_once(':')?;
+    Some(Target {
+        entry: (path.to_owned(), place.parse().ok()?),
+        base: without_credentials(base),
+        name: format!("{address} {release}"),
+        files: file.strip_suffix(&key.replace('/', "_")).unwrap_or(file).to_owned(),
+        list: PathBuf::from(file),
+    })
+}
+
+/// Removes `user:password@` from each address in a text. apt does so only in some of its messages.
+pub(super) fn without_credentials(text: &str) -> String {
+    let parts = text.split("://").enumerate().map(|(index, part)| {
+        let end = part.find(|letter: char| letter == '/' || letter.is_whitespace());
+        match part[..end.unwrap_or(part.len())].rfind('@') {
+            Some(at) if index > 0 => &part[at + 1..],
+            _ => part,
+        }
+    });
+    parts.collect::<Vec<_>>().join("://")
+}
+
+impl Target {
+    /// Its packages are on one of several servers.
+    pub(crate) fn has_mirrors(&self) -> bool {
+        self.base.starts_with("mirror")
+    }
+
+    /// Is a line of apt's about this archive?
+    pub(crate) fn is_named_in(&self, line: &str) -> bool {
+        let mut names = [" ", "/"].iter().map(|next| format!("{}{next}", self.name));
+        line.contains(&self.base) || names.any(|name| line.contains(&name))
+    }
+}
+
+/// The host that packages are fetched from, or each that they may be, with a space between them.
+pub(super) fn sites(uri: &str) -> String {
+    let host = |uri: &str| {
+        let (_, rest) = uri.split_once("://")?;
+        let host = rest.split('/').next()?.rsplit('@').next()?;
+        Some(host.split(':').next().unwrap_or(host).to_owned()).filter(|host| !host.is_empty())
+    };
+    let Some(list) = uri.strip_prefix("mirror+file:") else { return host(uri).unwrap_or_default() };
+    let list = fs::read_to_string(Path::new("/").join(list.trim_start_matches('/')));
+    let list = list.unwrap_or_default();
+    let servers = list.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let servers = servers.filter_map(|line| host(line.split_whitespace().next()?));
+    servers.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_recognized_in_apts_messages() {
+        let line = "/etc/apt/sources.list:3\thttp://u:p@h/d/dists/x/\thttp://h/d\tx\t\
+                    /lists/h_d_dists_x_main_binary-amd64_Packages\tmain/binary-amd64/Packages";
+        let found = target(line).unwrap();
+        assert_eq!(found.entry, ("/etc/apt/sources.list".to_owned(), 3));
+        assert_eq!(found.files, "/lists/h_d_dists_x_");
+        assert!(found.is_named_in("Err:3 http://h/d x/main amd64 Packages"));
+        assert!(found.is_named_in("E: Failed to fetch http://h/d/dists/x/InRelease  gone"));
+        assert!(found.is_named_in("Err:2 http://h/d x InRelease"));
+        assert!(!found.is_named_in("Err:2 http://h/d x-updates InRelease"));
+    }
+
+    #[test]
+    fn only_credentials_are_removed_from_a_text() {
+        let text = "a@b http://u:p@w@h/x@y and https://h2 <t@example.com> ftp://u@h3";
+        let expected = "a@b http://h/x@y and https://h2 <t@example.com> ftp://h3";
+        assert_eq!(without_credentials(text), expected);
+    }
+
+    #[test]
+    fn a_list_of_mirrors_stands_for_its_servers() {
+        let dir = tempfile::tempdir().unwrap();
+        let list = dir.path().join("debian.list");
+        let text = "# ours\nhttps://u:p@one.example.com:8080/debian\tpriority:1\n\nhttp://two.example.com/\n";
+        fs::write(&list, text).unwrap();
+        let uri = format!("mirror+file:{}", list.display());
+        assert_eq!(sites(&uri), "one.example.com two.example.com");
+        assert_eq!(sites("https://deb.example.com/debian"), "deb.example.com");
+        assert_eq!(sites("file:/srv/lab"), "");
+        assert_eq!(sites("cdrom:[Debian 12]/"), "");
+    }
+}

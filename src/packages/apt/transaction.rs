@@ -1,0 +1,281 @@
+//! The transaction: installs a staged plan, offline, and judges the result by dpkg's own record.
+
+use std::{io::Write as _, time::Duration};
+
+use lockkeeper_core::{
+    cycle::reason,
+    error::chain,
+    packages::plan::{PackageChange, Plan, PlanId, Removal},
+};
+use lockkeeper_host::{clock, layout::Layout};
+
+use super::{
+    AptError, apt_get,
+    exact::capture,
+    faults, installed,
+    locks::{self, DailyLock},
+    plans::{self, Outcome},
+    repair::{self, Snapshot},
+    repository::{self, Repository},
+    simulation::Simulation,
+    stage,
+};
+use crate::{faulty, log::Log};
+
+/// A transaction that may begin: everything has been verified, and other package managers wait.
+#[derive(Debug)]
+pub struct Ready {
+    plan: Plan,
+    before: Snapshot,
+    log: Log,
+    _lock: DailyLock,
+}
+
+/// Verifies the stage, waits for other package managers (for `lock_limit` in all), finishes what an
+/// interrupted dpkg left behind, and makes apt show that exactly the rest of the plan comes next.
+///
+/// An error, or a refusal, means that the plan has not been begun.
+pub async fn prepare(
+    layout: &Layout,
+    id: &PlanId,
+    lock_limit: Duration,
+) -> Result<Result<Ready, String>, AptError> {
+    let plan = plans::load(layout, id)?;
+    if !plans::is_staged(layout, id) {
+        return Ok(Err(format!("plan {} is not staged", id.short())));
+    }
+    let stage = Repository::stage(layout, &plan);
+    repository::verify(&stage).await?;
+    let lock = match locks::take(layout, lock_limit).await? {
+        Ok(lock) => lock,
+        Err(held) => return Ok(Err(held.text)),
+    };
+    capture::before_another_attempt(layout, id)?;
+    let log = Log::open(layout.plan(id).join("apply.log"))?;
+    if repair::is_needed(layout).await? {
+        repair::unpack_damaged(layout, &stage, &log.file).await?;
+        repair::configure(layout, &log.file).await?;
+    }
+    repository::build(layout, &stage).await?;
+    let simulation = repository::simulate(layout, &stage).await?;
+    let have = installed::query(layout).await?;
+    if let Some(why) = moved_on(&plan, &have) {
+        return Ok(Err(format!("the system has changed since staging: {why}")));
+    }
+    if let Some(why) = surprise(&plan, &have, simulation) {
+        let cause = cause(&plan, &have, &installed::held(layout).await?);
+        return Ok(Err(format!("the system has changed since staging: {cause}apt would go {why}")));
+    }
+    let started = clock::since_boot();
+    match capture::before_installation(layout, &plan, &have).await {
+        Err(AptError::Full { .. })
+            if plans::discard_kept(layout, "the next update needs the space")? =>
+        {
+            capture::before_installation(layout, &plan, &have).await?;
+        }
+        saved => saved?,
+    }
+    log_duration(&log, "saved the state before the update", started);
+    let before = repair::snapshot(layout).await?;
+    Ok(Ok(Ready { plan, before, log, _lock: lock }))
+}
+
+/// How often apt is run in one attempt: a dpkg that was killed leaves a package half unpacked, which
+/// only its archive repairs.
+const ROUNDS: u32 = 2;
+
+/// An apt-get that was killed, for lack of memory say, leaves a dpkg that goes on: how long that is waited for.
+const ORPHAN: Duration = Duration::from_secs(3600);
+
+/// Installs. What apt's exit code says is no more than a hint.
+pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError> {
+    let stage = Repository::stage(layout, &ready.plan);
+    for round in 1..=ROUNDS {
+        let upgrade = apt_get::for_real(repository::upgrade(layout, &stage).await?);
+        let status = upgrade.run_apart(&ready.log.file).await?;
+        if !status.success()
+            && let Some(held) = locks::free(layout, ORPHAN).await?
+        {
+            tracing::warn!("dpkg goes on without apt-get: {}", held.text);
+        }
+        if status.success() || repair::snapshot(layout).await? == ready.before {
+            break;
+        }
+        // Another round would run the script that hung again.
+        if faults::script_was_killed(&ready.log.read_for_errors()) {
+            break;
+        }
+        tracing::warn!(%status, round, "apt-get did not finish; finishing what can be");
+        repair::unpack_damaged(layout, &stage, &ready.log.file).await?;
+        repair::configure(layout, &ready.log.file).await?;
+        let next = repository::simulate(layout, &stage).await;
+        if next.is_ok_and(|next| next.installs.is_empty() && next.removes.is_empty()) {
+            break;
+        }
+    }
+    let lacks = installed::lacks(&ready.plan, &installed::query(layout).await?);
+    let (after, log) = (repair::snapshot(layout).await?, ready.log.read_for_errors());
+    let reasons = faults::reasons(&log);
+    let outcome = judge(lacks, &ready.before, &after, &reasons);
+    if matches!(outcome, Outcome::Complete) && !reasons.is_empty() {
+        tracing::warn!("everything is installed, but there were errors: {reasons}");
+    }
+    if matches!(outcome, Outcome::Failed { .. }) {
+        let blamed = faults::blamed(&log);
+        let memory =
+            faulty::recall(layout).map(|memory| memory.with(&ready.plan, &blamed, clock::wall()));
+        if let Err(error) = memory.and_then(|memory| faulty::remember(layout, &memory)) {
+            tracing::warn!("who is to blame is not remembered: {}", chain(&error));
+        }
+    }
+    // This line also dates the end of the transaction, for the record that follows.
+    let _ = writeln!(&ready.log.file, "lockkeeper: dpkg has finished");
+    let started = clock::since_boot();
+    match capture::after_installation(layout, &ready.plan.id) {
+        Ok(()) => log_duration(&ready.log, "recorded the state after the update", started),
+        // A rollback tries again.
+        Err(error) => {
+            tracing::warn!("the state after the update is not recorded: {}", chain(&error));
+        }
+    }
+    Ok(outcome)
+}
+
+fn log_duration(log: &Log, what: &str, started: Duration) {
+    let milliseconds = clock::since_boot().saturating_sub(started).as_millis();
+    let _ = writeln!(&log.file, "lockkeeper: {what} in {milliseconds} ms");
+}
+
+/// The first package that has neither the version it had when the plan was made nor the plan's: the
+/// rollback would not lead to what was there before. One that is not complete is none of them.
+fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<String> {
+    let mut removes = plan.removes.iter().filter_map(|going| {
+        let now = installed::there(have, going).filter(|have| have.is_complete())?;
+        let text = || format!("{} is at {}, and was {}", now.name, now.version, going.version);
+        (now.version != going.version).then(text)
+    });
+    let changed = plan.packages.iter().find_map(|wanted| {
+        let now = installed::find(have, wanted).filter(|have| have.is_complete())?;
+        let expected = [Some(&wanted.to), wanted.from.as_ref()].contains(&Some(&now.version));
+        let before = wanted.from.as_deref().unwrap_or("not installed");
+        (!expected).then(|| format!("{} is at {}, and was {before}", wanted.name, now.version))
+    });
+    changed.or_else(|| removes.next())
+}
+
+/// What an admin has done since, as far as it can be seen in dpkg's record.
+fn cause(plan: &Plan, have: &[installed::Installed], held: &[String]) -> String {
+    let of = |package: &PackageChange| {
+        let found = installed::find(have, package).filter(|have| !have.is_gone());
+        let is_held =
+            found.is_some_and(|have| held.contains(&format!("{}:{}", have.name, have.arch)));
+        match (found, package.from.is_some()) {
+            (None, true) => Some(format!("{} was removed; ", package.name)),
+            (Some(_), true) if is_held => Some(format!("{} is on hold; ", package.name)),
+            _ => None,
+        }
+    };
+    plan.packages.iter().find_map(of).unwrap_or_default()
+}
+
+/// Is apt about to do anything but the rest of the plan?
+fn surprise(plan: &Plan, have: &[installed::Installed], mut next: Simulation) -> Option<String> {
+    let at_version = |p: &PackageChange| {
+        installed::find(have, p).is_some_and(|have| have.version == p.to && !have.reinstall)
+    };
+    let (there, missing): (Vec<_>, Vec<_>) = plan.packages.iter().cloned().partition(at_version);
+    // What is unpacked already may be unpacked again; that changes no version.
+    next.installs.retain(|install| {
+        !there
+            .iter()
+            .any(|p| (&p.name, &p.arch, &p.to) == (&install.name, &install.arch, &install.to))
+    });
+    let still = plan.removes.iter().filter(|going| installed::there(have, going).is_some());
+    let still: Vec<Removal> = still.cloned().collect();
+    stage::difference(&missing, &still, &next)
+}
+
+/// The part of a reason that is spent on the states of packages.
+const PACKAGES_BYTES: usize = 140;
+
+fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) -> Outcome {
+    let mut wrong = lacks;
+    let newly = |text: &&String| !before.broken.contains(text) && !wrong.contains(text);
+    let newly: Vec<String> = after.broken.iter().filter(newly).cloned().collect();
+    wrong.extend(newly);
+    if after.journal {
+        wrong.push("dpkg was interrupted".to_owned());
+    }
+    if wrong.is_empty() {
+        return Outcome::Complete;
+    }
+    if before == after {
+        let reason = if said.is_empty() { "apt changed nothing" } else { said };
+        return Outcome::Refused { reason: reason.to_owned() };
+    }
+    // The packages that failed come before those that wait for them.
+    wrong.sort_by_key(|sentence| !sentence.contains(" is half-"));
+    let mut reason = reason::list(&wrong, PACKAGES_BYTES);
+    if !said.is_empty() {
+        reason = format!("{reason} ({said})");
+    }
+    Outcome::Failed { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkeeper_core::packages::plan::testing::plan;
+
+    use super::*;
+    use crate::apt::simulation;
+
+    fn snapshot(mark: u64, broken: &[&str]) -> Snapshot {
+        Snapshot::of((mark, 0, 0), false, broken.iter().map(|s| (*s).to_owned()).collect())
+    }
+
+    #[test]
+    fn complete_is_applied_whatever_else_was_broken_before() {
+        let broken = snapshot(1, &["old 1 is half-configured"]);
+        let after = snapshot(2, &["old 1 is half-configured"]);
+        assert_eq!(judge(vec![], &broken, &after, "old fails"), Outcome::Complete);
+    }
+
+    #[test]
+    fn a_package_outside_the_plan_that_broke_is_a_failure() {
+        let after = snapshot(2, &["other 1 is triggers-pending"]);
+        let Outcome::Failed { reason } = judge(vec![], &snapshot(1, &[]), &after, "") else {
+            panic!("not failed");
+        };
+        assert_eq!(reason, "other 1 is triggers-pending");
+    }
+
+    #[test]
+    fn only_an_untouched_dpkg_makes_a_refusal() {
+        let lacks = || vec!["a is at 1, not 2".to_owned()];
+        let same = judge(lacks(), &snapshot(1, &[]), &snapshot(1, &[]), "locked");
+        assert_eq!(same, Outcome::Refused { reason: "locked".into() });
+        let touched = judge(lacks(), &snapshot(1, &[]), &snapshot(2, &[]), "preinst failed");
+        assert_eq!(touched, Outcome::Failed { reason: "a is at 1, not 2 (preinst failed)".into() });
+    }
+
+    #[test]
+    fn an_interrupted_dpkg_is_never_a_success() {
+        let after = Snapshot::of((2, 0, 0), true, vec![]);
+        assert!(matches!(judge(vec![], &snapshot(1, &[]), &after, ""), Outcome::Failed { .. }));
+    }
+
+    #[test]
+    fn a_resumed_plan_expects_only_its_rest() {
+        let plan = plan(&["a", "b"]);
+        let have = "a\tall\t2\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n";
+        let have = installed::parse(have).unwrap();
+        let next = |text| simulation::parse(text).unwrap();
+        assert_eq!(surprise(&plan, &have, next("Inst b [1] (2 s [all])")), None);
+        let twice = "Inst b [1] (2 s [all])\nInst a [2] (2 s [all])";
+        assert_eq!(surprise(&plan, &have, next(twice)), None);
+        let nothing = surprise(&plan, &have, next("")).unwrap();
+        assert_eq!(nothing, "without b:all=2");
+        let more = surprise(&plan, &have, next("Inst b [1] (2 s [all])\nRemv c [1]")).unwrap();
+        assert_eq!(more, "removing c");
+    }
+}

@@ -1,0 +1,44 @@
+//! etckeeper where it is told to leave commits to people (`AVOID_COMMIT_BEFORE_INSTALL=1`): while something in /etc
+//! is not committed, it refuses every installation.
+
+use std::{fs, time::Duration};
+
+use lockkeeper_host::layout::Layout;
+
+use super::program;
+
+/// It only looks.
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// The sentence about it. What cannot be determined, it says itself when dpkg is about to begin.
+pub(super) async fn against(layout: &Layout) -> Option<String> {
+    let settings = fs::read_to_string(layout.at("etc/etckeeper/etckeeper.conf")).ok()?;
+    if !refuses(&settings) {
+        return None;
+    }
+    let unclean = program::program(layout, "etckeeper").args(["unclean", "-d"]);
+    let done = unclean.arg(layout.at("etc")).within(LIMIT).finish().await.ok()?;
+    let text = "etckeeper lets nothing be installed while changes in /etc are not committed: etckeeper commit";
+    done.status.success().then(|| text.to_owned())
+}
+
+fn refuses(settings: &str) -> bool {
+    let mut values = settings.lines().filter_map(|line| {
+        let line = line.trim().trim_start_matches("export ");
+        line.strip_prefix("AVOID_COMMIT_BEFORE_INSTALL=")
+    });
+    values.next_back().is_some_and(|value| value.trim_matches(['"', '\'']).starts_with('1'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_is_told_so_refuses() {
+        assert!(!refuses("VCS=\"git\"\n#AVOID_COMMIT_BEFORE_INSTALL=1\n"));
+        assert!(refuses("#AVOID_COMMIT_BEFORE_INSTALL=1\nAVOID_COMMIT_BEFORE_INSTALL=1 # ours\n"));
+        assert!(refuses("AVOID_COMMIT_BEFORE_INSTALL=\"1\"\n"));
+        assert!(!refuses("AVOID_COMMIT_BEFORE_INSTALL=0\n"));
+    }
+}

@@ -1,0 +1,149 @@
+//! If a package could not be saved, it stays at its new version. This finds the packages that must stay with it,
+//! so that all dependencies hold after the others are rolled back.
+
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use lockkeeper_core::packages::deb_version;
+
+use crate::apt::control;
+
+/// For `dpkg-query -f`: stanzas with all that [`staying`] needs.
+pub(super) const FORMAT: &str = "Package: ${Package}\nState: ${db:Status-Status}\nVersion: ${Version}\n\
+     Provides: ${Provides}\nPre-Depends: ${Pre-Depends}\nDepends: ${Depends}\nBreaks: ${Breaks}\n\
+     Conflicts: ${Conflicts}\n\n";
+
+/// Extends `unsaved` by the packages of `plan` that cannot be rolled back without them. `now` has the stanzas
+/// of the installed packages, and `previous` those of the saved ones.
+pub(super) fn staying(
+    plan: &BTreeSet<&str>,
+    mut unsaved: BTreeSet<String>,
+    now: &str,
+    previous: &str,
+) -> BTreeSet<String> {
+    let is_gone = |stanza: &str| matches!(field(stanza, "State"), "config-files" | "not-installed");
+    let now: Vec<&str> = control::stanzas(now).filter(|stanza| !is_gone(stanza)).collect();
+    let previous: Vec<&str> = control::stanzas(previous).collect();
+    let any_version = Providers::of(now.iter().chain(&previous).copied());
+    loop {
+        let goes_back = |name: &str| plan.contains(name) && !unsaved.contains(name);
+        let result = (now.iter().filter(|stanza| !goes_back(field(stanza, "Package"))))
+            .chain(previous.iter().filter(|stanza| goes_back(field(stanza, "Package"))))
+            .copied();
+        let providers = Providers::of(result.clone());
+        let mut more = BTreeSet::new();
+        for stanza in result {
+            let owner = field(stanza, "Package");
+            for relation in providers.violated(stanza) {
+                if goes_back(owner) {
+                    more.insert(owner);
+                } else {
+                    let named =
+                        control::names(relation).flat_map(|name| any_version.packages(name, None));
+                    more.extend(named.filter(|name| goes_back(name)));
+                }
+            }
+        }
+        if more.is_empty() {
+            return unsaved;
+        }
+        unsaved.extend(more.into_iter().map(str::to_owned));
+    }
+}
+
+fn field<'a>(stanza: &'a str, name: &str) -> &'a str {
+    control::field(stanza, name).unwrap_or_default()
+}
+
+/// The operator and the version in `name (>= 1.0)`.
+fn condition(relation: &str) -> Option<(&str, &str)> {
+    let inside = relation.split_once('(')?.1.split_once(')')?.0.trim();
+    let version = inside.trim_start_matches(['<', '=', '>']);
+    Some((&inside[..inside.len() - version.len()], version.trim()))
+}
+
+/// For each real or virtual package name: the packages that provide it, and in which version.
+struct Providers<'a>(BTreeMap<&'a str, Vec<(&'a str, Option<&'a str>)>>);
+
+impl<'a> Providers<'a> {
+    fn of(stanzas: impl Iterator<Item = &'a str>) -> Self {
+        let mut providers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for stanza in stanzas {
+            let package = field(stanza, "Package");
+            providers.entry(package).or_default().push((package, Some(field(stanza, "Version"))));
+            for provided in field(stanza, "Provides").split(',') {
+                for name in control::names(provided) {
+                    providers
+                        .entry(name)
+                        .or_default()
+                        .push((package, condition(provided).map(|(_, version)| version)));
+                }
+            }
+        }
+        Self(providers)
+    }
+
+    fn packages(&self, name: &str, condition: Option<(&str, &str)>) -> Vec<&'a str> {
+        let is_met = |version: Option<&str>| {
+            let Some((operator, limit)) = condition else { return true };
+            version.is_some_and(|version| match deb_version::compare(version, limit) {
+                Ordering::Less => operator.contains('<'),
+                Ordering::Equal => operator.contains('='),
+                Ordering::Greater => operator.contains('>'),
+            })
+        };
+        let providers = self.0.get(name).into_iter().flatten();
+        providers.filter(|(_, version)| is_met(*version)).map(|(package, _)| *package).collect()
+    }
+
+    /// The relations of a package that do not hold.
+    fn violated<'s>(&self, stanza: &'s str) -> Vec<&'s str> {
+        let matching = |relation: &str| -> Vec<&str> {
+            let of_one =
+                |one| control::names(one).flat_map(move |name| self.packages(name, condition(one)));
+            relation.split('|').flat_map(of_one).collect()
+        };
+        let relations = |fields: [&'static str; 2]| {
+            let all = fields.into_iter().flat_map(|name| field(stanza, name).split(','));
+            all.filter(|relation| !relation.trim().is_empty())
+        };
+        let unmet =
+            relations(["Pre-Depends", "Depends"]).filter(|relation| matching(relation).is_empty());
+        let is_other = |package: &&str| *package != field(stanza, "Package");
+        let conflicting = relations(["Breaks", "Conflicts"])
+            .filter(|relation| matching(relation).iter().any(is_other));
+        unmet.chain(conflicting).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_must_match_an_unsaved_package_stays_with_it() {
+        // The relations of: the new a, which is not saved; the new b; the previous b. Then what stays.
+        for (new_a, new_b, old_b, expected) in [
+            ("", "", "", "a"),
+            ("Depends: b (>= 1)", "", "", "a"),
+            ("Depends: b (>= 2)", "", "", "a b"),
+            ("Depends: x | b:any (>> 1)", "Pre-Depends: new", "", "a b new"),
+            ("", "", "Depends: a (= 1)", "a b"),
+            ("Breaks: b (<< 2)", "", "", "a b"),
+            ("", "", "Conflicts: a (>= 2)", "a b"),
+            ("Depends: abi-2", "Provides: abi-2", "Provides: abi-1", "a b"),
+            ("Depends: abi (>= 1)", "Provides: abi (= 2)", "Provides: abi (= 1)", "a"),
+            ("", "", "Provides: mta\nConflicts: mta", "a"),
+        ] {
+            let stanza =
+                |name, version, more| format!("Package: {name}\nVersion: {version}\n{more}\n\n");
+            let now = [stanza("a", 2, new_a), stanza("b", 2, new_b), stanza("new", 2, "")].concat();
+            let plan = BTreeSet::from(["a", "b", "new"]);
+            let found =
+                staying(&plan, BTreeSet::from(["a".to_owned()]), &now, &stanza("b", 1, old_b));
+            assert_eq!(Vec::from_iter(found).join(" "), expected, "{new_a} / {new_b} / {old_b}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The part of a rollback that restores files and databases ([`exact`]), around the work of apt and dpkg.
+
+use std::io::Write as _;
+
+use lockkeeper_core::error::chain;
+use lockkeeper_host::layout::Layout;
+
+use super::{ready::Ready, rounds};
+use crate::apt::{
+    AptError, durable,
+    exact::{self, Pass, Rollback},
+    plans, repair,
+};
+
+pub(super) struct Files<'a> {
+    layout: &'a Layout,
+    ready: &'a Ready,
+    /// `None` if nothing was recorded before the installation.
+    rollback: Option<Rollback>,
+}
+
+impl<'a> Files<'a> {
+    /// Saves what others have changed since the update. If that fails, the rollback must not start.
+    pub(super) fn begin(layout: &'a Layout, ready: &'a Ready) -> Result<Self, AptError> {
+        let rollback = match Rollback::begin(layout, &ready.plan) {
+            // The update may have filled the disk. Its packages can be downloaded again.
+            Err(AptError::Full { .. }) => {
+                durable::fresh_folder(&layout.plan(&ready.plan.id).join("debs"))?;
+                Rollback::begin(layout, &ready.plan)?
+            }
+            begun => begun?,
+        };
+        Ok(Self { layout, ready, rollback })
+    }
+
+    pub(super) fn are_recorded(&self) -> bool {
+        self.rollback.is_some()
+    }
+
+    /// Runs a pass. Returns one sentence for each thing that it could not restore.
+    pub(super) async fn restore(&self, pass: Pass) -> Vec<String> {
+        let Some(rollback) = &self.rollback else { return Vec::new() };
+        let failures = self.run(rollback, pass).await;
+        failures.unwrap_or_else(|error| vec![format!("files were not restored: {}", chain(&error))])
+    }
+
+    async fn run(&self, rollback: &Rollback, pass: Pass) -> Result<Vec<String>, AptError> {
+        let (layout, ready) = (self.layout, self.ready);
+        repair::merge_journal(layout).await?;
+        let _lock = rounds::lock(layout).await?;
+        let mut report = rollback.restore(layout, pass, &ready.staying, &ready.log.file).await?;
+        if pass == Pass::Everything {
+            let replaced = layout.plan(&ready.plan.id).join(plans::REPLACED);
+            if replaced.exists() {
+                report
+                    .notes
+                    .push(format!("what was replaced in /etc is kept in {}", replaced.display()));
+            }
+            for line in report.notes.iter().chain(&report.failures) {
+                let _ = writeln!(&ready.log.file, "lockkeeper: {line}");
+                tracing::warn!("{line}");
+            }
+            if let Err(error) = plans::set_rollback_notes(layout, &ready.plan.id, &report.notes) {
+                tracing::warn!("the rollback's notes are only in its log: {}", chain(&error));
+            }
+        }
+        Ok(report.failures)
+    }
+
+    /// After a complete rollback the copies are no longer needed, and they contain secrets.
+    pub(super) fn discard(self) {
+        if let Err(error) = exact::capture::discard(self.layout, &self.ready.plan.id) {
+            tracing::warn!("the copies for the rollback were not removed: {}", chain(&error));
+        }
+    }
+}

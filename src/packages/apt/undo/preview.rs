@@ -1,0 +1,55 @@
+//! Simulates the rollback of a confirmed plan. It takes no lock, and writes only to the plan's directory.
+
+use lockkeeper_core::{error::chain, packages::plan::Plan};
+use lockkeeper_host::layout::Layout;
+
+use super::{Ready, obstacle, running};
+use crate::{
+    Leftovers,
+    apt::{
+        AptError,
+        exact::{self, Staying},
+        installed, plans, repair,
+        repository::{self, Repository},
+    },
+    log::Log,
+};
+
+/// Returns the packages and files that would stay, or the reason why the rollback is impossible.
+pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, String>, AptError> {
+    let Some(back) = plans::way_back(layout, &plan.id)?.filter(|back| back.is_of(plan)) else {
+        return Ok(Err("the saved packages are gone".to_owned()));
+    };
+    let missing = back.missing();
+    if !missing.is_empty() {
+        return Ok(Err(format!("not every package could be saved: {}", missing.join("; "))));
+    }
+    if let Some(why) = changed_packages(layout, plan).await? {
+        return Ok(Err(why));
+    }
+    let earlier = Repository::back(layout, &plan.id, back.changes());
+    if let Err(error) = repository::verify(&earlier).await {
+        return Ok(Err(format!("the saved packages are unusable: {}", chain(&error))));
+    }
+    repository::build(layout, &earlier).await?;
+    let staying =
+        Staying { kernel: running::find(layout, plan, &back).await?, ..Staying::default() };
+    let log = Log::open(layout.back(&plan.id).join("preview.log"))?;
+    let ready = Ready { plan: plan.clone(), back, earlier, staying, log, _lock: None };
+    if let Some(why) = obstacle::find(layout, &ready).await? {
+        return Ok(Err(why));
+    }
+    let packages = ready.staying.kernel.into_iter().collect();
+    Ok(Ok(Leftovers { packages, changed_since: exact::changed_since(layout, &plan.id)? }))
+}
+
+/// How dpkg's database differs from what the plan has left.
+async fn changed_packages(layout: &Layout, plan: &Plan) -> Result<Option<String>, AptError> {
+    let changed = installed::lacks(plan, &installed::query(layout).await?);
+    if !changed.is_empty() {
+        return Ok(Some(format!("packages have changed since the update: {}", changed.join("; "))));
+    }
+    // apt cannot simulate anything in that state.
+    let why = "dpkg has unfinished work: repair what `dpkg --audit` lists";
+    Ok(repair::is_needed(layout).await?.then(|| why.to_owned()))
+}

@@ -1,0 +1,65 @@
+//! Is somebody upgrading this machine to another release? What was there is remembered beside the plans.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockkeeper_core::packages::{
+    choice::{
+        Release,
+        upgrade::{Ages, Look, Memory, SCHEMA, Upgrade},
+    },
+    deb_version,
+};
+use lockkeeper_host::{layout::Layout, os_release::distribution, state_file};
+
+use super::{AptError, durable, installed, releases, repair};
+
+/// Looks at the sources as the private lists have them, and remembers.
+pub async fn look(layout: &Layout) -> Result<Option<Upgrade>, AptError> {
+    let before = recall(layout)?;
+    let sources: Vec<_> = releases::sources(layout).await?.into_values().collect();
+    let look = Look::new(before.clone(), &distribution(layout), &sources);
+    let (ages, unfinished) = match look.in_question() {
+        Some(to) => (ages(layout, to).await?, repair::is_needed(layout).await?),
+        None => (Ages::default(), false),
+    };
+    let now = look.judge(ages, unfinished);
+    if before.as_ref() != Some(&now) {
+        remember(layout, &now)?;
+    }
+    Ok(now.upgrade().cloned())
+}
+
+/// What is remembered; `None` where nobody has looked yet.
+pub fn recall(layout: &Layout) -> Result<Option<Memory>, AptError> {
+    Ok(state_file::read(&layout.release(), SCHEMA)?)
+}
+
+/// Writes that down.
+pub fn remember(layout: &Layout, memory: &Memory) -> Result<(), AptError> {
+    durable::folder(&layout.plans())?;
+    Ok(state_file::write(&layout.release(), memory)?)
+}
+
+/// How what is installed compares with archives of these releases.
+async fn ages(layout: &Layout, to: &BTreeSet<String>) -> Result<Ages, AptError> {
+    let installed = installed::query(layout).await?;
+    let there = installed.into_iter().filter(|package| !package.is_gone());
+    let there: BTreeMap<(String, String), String> =
+        there.map(|package| ((package.name, package.arch), package.version)).collect();
+    let names = there.keys().map(|(name, arch)| format!("{name}:{arch}"));
+    let known = releases::look_up(layout, names).await?;
+    let upgrade = Upgrade { to: to.clone(), ..Upgrade::default() };
+    let has = |found: &[Release]| found.iter().any(|release| upgrade.brings(release));
+    let mut ages = Ages::default();
+    for ((name, arch), version) in &there {
+        let newest = known.candidate(name, arch).unwrap_or_default();
+        if has(known.releases(name, arch, version)) {
+            ages.current += 1;
+        } else if has(known.releases(name, arch, newest))
+            && deb_version::compare(newest, version).is_gt()
+        {
+            ages.add_older(version, newest);
+        }
+    }
+    Ok(ages)
+}

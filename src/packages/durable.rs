@@ -1,0 +1,128 @@
+//! Files and folders of a stage, synced; and durable removal.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    path::Path,
+};
+
+use lockkeeper_host::digest;
+
+use super::PackageError;
+
+/// Writes a file and syncs it; readable by everybody (apt's sandbox reads it as `_apt`).
+pub fn write(path: &Path, text: &str) -> Result<(), PackageError> {
+    write_as(path, text, 0o644)
+}
+
+/// Writes a file and syncs it, for root alone; another one that is there is replaced.
+pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PackageError> {
+    remove(path)?;
+    write_as(path, text, 0o600)
+}
+
+fn write_as(path: &Path, text: &str, mode: u32) -> Result<(), PackageError> {
+    let write = || {
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(mode).open(path)?;
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    write().map_err(PackageError::io("write", path))
+}
+
+/// Syncs a file or a folder.
+pub fn sync(path: &Path) -> Result<(), PackageError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(PackageError::io("sync", path))
+}
+
+/// Makes a folder (and those above it) that others may enter.
+pub fn folder(path: &Path) -> Result<(), PackageError> {
+    fs::create_dir_all(path)
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
+        .map_err(PackageError::io("create", path))
+}
+
+/// Replaces `path` with an empty directory that only root may enter.
+pub(crate) fn fresh_private_directory(path: &Path) -> Result<(), PackageError> {
+    remove(path)?;
+    fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
+}
+
+/// An empty folder in place of whatever was there.
+pub(crate) fn fresh_folder(path: &Path) -> Result<(), PackageError> {
+    remove(path)?;
+    folder(path)
+}
+
+/// Fills the directory `to` with links to the files of `from` that `keep` accepts.
+pub(crate) fn link_files(
+    from: &Path,
+    to: &Path,
+    keep: impl Fn(&Path) -> bool,
+) -> Result<(), PackageError> {
+    fresh_folder(to)?;
+    for entry in fs::read_dir(from).map_err(PackageError::io("read", from))? {
+        let file = entry.map_err(PackageError::io("read", from))?;
+        if keep(&file.path()) {
+            let link = to.join(file.file_name());
+            std::os::unix::fs::symlink(file.path(), &link)
+                .map_err(PackageError::io("link", link))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a file or a folder with all it holds; it need not exist.
+pub fn remove(path: &Path) -> Result<(), PackageError> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) => Err(error),
+    };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(PackageError::io("remove", path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// SHA-256 (lower-case hex) and size of a file.
+pub fn digest(path: &Path) -> io::Result<(String, u64)> {
+    let mut size = 0;
+    let sha256 = digest::sha256(&mut File::open(path)?, |block| {
+        size += block.len() as u64;
+        Ok(())
+    })?;
+    Ok((sha256, size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_is_of_the_whole_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x");
+        fs::write(&path, vec![b'a'; 100_000]).unwrap();
+        let (sha256, size) = digest(&path).unwrap();
+        assert_eq!(size, 100_000);
+        // from sha256sum(1)
+        assert_eq!(sha256, "6d1cf22d7cc09b085dfc25ee1a1f3ae0265804c607bc2074ad253bcc82fd81ee");
+    }
+
+    #[test]
+    fn removing_takes_files_folders_and_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("a");
+        folder(&inner.join("b")).unwrap();
+        write(&inner.join("b/c"), "text").unwrap();
+        remove(&inner).unwrap();
+        remove(&inner).unwrap();
+        assert!(!inner.exists());
+    }
+}

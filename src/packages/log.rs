@@ -1,0 +1,78 @@
+//! The log of a plan's transaction.
+
+use std::{
+    fs::File,
+    io::{self, Read as _, Seek as _, SeekFrom},
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::error::chain;
+
+use super::PackageError;
+
+/// A maintainer script can print without limit. Errors are at the end, so only that is read.
+const MAX_READ_BYTES: u64 = 8 << 20;
+
+/// What a transaction prints in one attempt, at the end of a file that keeps all attempts.
+#[derive(Debug)]
+pub(crate) struct Log {
+    path: PathBuf,
+    /// Written to by whoever takes part.
+    pub file: File,
+    start: u64,
+}
+
+impl Log {
+    /// Opens it, or begins it.
+    pub fn open(path: PathBuf) -> Result<Self, PackageError> {
+        let open = || {
+            let file = File::options().create(true).append(true).open(&path)?;
+            let start = file.metadata()?.len();
+            Ok((file, start))
+        };
+        let (file, start) = open().map_err(PackageError::io("open", &path))?;
+        Ok(Self { path, file, start })
+    }
+
+    /// What was printed in this attempt.
+    pub fn read(&self) -> Result<String, PackageError> {
+        tail(&self.path, self.start, MAX_READ_BYTES).map_err(PackageError::io("read", &self.path))
+    }
+
+    /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
+    #[must_use]
+    pub(crate) fn read_for_errors(&self) -> String {
+        self.read().inspect_err(|error| tracing::warn!("{}", chain(error))).unwrap_or_default()
+    }
+}
+
+/// The text of a file from offset `start` on, or its last `limit` bytes if that is less.
+pub(super) fn tail(path: &Path, start: u64, limit: u64) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(limit).max(start)))?;
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_this_attempt_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("apply.log");
+        std::fs::write(&path, "an earlier attempt\n").unwrap();
+        let mut log = Log::open(path).unwrap();
+        log.file.write_all(b"this one\n").unwrap();
+        assert_eq!(log.read().unwrap(), "this one\n");
+        log.file.set_len(2 * MAX_READ_BYTES).unwrap();
+        log.file.write_all(b"the error\n").unwrap();
+        let text = log.read().unwrap();
+        assert!(text.len() as u64 == MAX_READ_BYTES && text.ends_with("the error\n"));
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds the maintainer script that dpkg runs in one of lockkeeper's units, by reading `/proc`.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::packages::stalled::{Process, Script};
+use lockkeeper_host::cgroup;
+
+/// `USER_HZ` is 100 on all architectures but Alpha and Itanium.
+const MILLIS_PER_TICK: u64 = 10;
+
+/// A process, from `/proc/PID/stat`.
+struct Stat {
+    process: Process,
+    parent: u32,
+    /// Includes the children that it has waited for.
+    cpu_ticks: u64,
+}
+
+/// The script that runs now. Only root can put a process into a unit of ours, so no user can fake one.
+pub fn find() -> io::Result<Option<Script>> {
+    let entries = fs::read_dir("/proc")?.flatten();
+    let stat = |entry: fs::DirEntry| parse_stat(&read_text(&entry.path().join("stat")));
+    let all: Vec<Stat> = entries.filter_map(stat).collect();
+    let is_ours =
+        |pid| cgroup::unit(&directory(pid)).is_some_and(|unit| unit.starts_with("lockkeeper-"));
+    let dpkgs = all.iter().map(|stat| &stat.process).filter(|process| process.program == "dpkg");
+    // A script may call dpkg itself.
+    let dpkgs = dpkgs.filter(|dpkg| is_ours(dpkg.pid) && script_of(dpkg.pid).is_none());
+    let mut candidates = dpkgs.flat_map(|dpkg| children(&all, dpkg.pid));
+    Ok(candidates.find_map(|child| sample(&all, child)))
+}
+
+fn sample(all: &[Stat], script: &Stat) -> Option<Script> {
+    let (package, name) = script_of(script.process.pid)?;
+    let (mut tree, mut next) = (vec![script], 0);
+    // The bound is for a circle of reused process ids: `/proc` is not read in one instant.
+    while next < tree.len().min(all.len()) {
+        tree.extend(children(all, tree[next].process.pid));
+        next += 1;
+    }
+    // Standard error, because debconf takes over standard output.
+    let log = fs::metadata(directory(script.process.pid).join("fd/2"));
+    Some(Script {
+        package,
+        name,
+        processes: tree.iter().map(|stat| stat.process.clone()).collect(),
+        cpu_millis: tree.iter().map(|stat| stat.cpu_ticks * MILLIS_PER_TICK).sum(),
+        disk_bytes: tree.iter().map(|stat| disk_bytes(stat.process.pid)).sum(),
+        log_bytes: log.map_or(0, |log| log.len()),
+    })
+}
+
+fn children(all: &[Stat], parent: u32) -> impl Iterator<Item = &Stat> {
+    all.iter().filter(move |stat| stat.parent == parent)
+}
+
+/// Package and script name, which dpkg puts into a script's environment.
+fn script_of(pid: u32) -> Option<(String, String)> {
+    let environment = read_text(&directory(pid).join("environ"));
+    let value =
+        |key| environment.split('\0').find_map(|pair| pair.strip_prefix(key)).map(str::to_owned);
+    value("DPKG_MAINTSCRIPT_PACKAGE=").zip(value("DPKG_MAINTSCRIPT_NAME="))
+}
+
+fn disk_bytes(pid: u32) -> u64 {
+    let counters = read_text(&directory(pid).join("io"));
+    let counters = counters.lines().filter_map(|line| line.split_once(": "));
+    let of_disks = counters.filter(|(name, _)| ["read_bytes", "write_bytes"].contains(name));
+    of_disks.filter_map(|(_, count)| count.parse::<u64>().ok()).sum()
+}
+
+/// See `proc_pid_stat(5)`. The program's name may contain spaces and parentheses.
+fn parse_stat(text: &str) -> Option<Stat> {
+    let (head, fields) = text.rsplit_once(") ")?;
+    let (pid, program) = head.split_once(" (")?;
+    let fields: Vec<&str> = fields.split(' ').collect();
+    let ticks = fields.get(11..15)?.iter().map(|field| field.parse::<u64>().ok());
+    Some(Stat {
+        process: Process { pid: pid.parse().ok()?, program: program.to_owned() },
+        parent: fields.get(1)?.parse().ok()?,
+        cpu_ticks: ticks.sum::<Option<u64>>()?,
+    })
+}
+
+fn directory(pid: u32) -> PathBuf {
+    PathBuf::from(format!("/proc/{pid}"))
+}
+
+/// Empty if the process has ended.
+fn read_text(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_and_cpu_time_are_found_whatever_the_name() {
+        let stat =
+            parse_stat("77 (a) (b) S 9 77 77 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 4242").unwrap();
+        assert_eq!(stat.process, Process { pid: 77, program: "a) (b".to_owned() });
+        assert_eq!((stat.parent, stat.cpu_ticks), (9, 26));
+        assert!(parse_stat("77 (short) S 1").is_none());
+    }
+}

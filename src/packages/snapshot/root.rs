@@ -1,0 +1,106 @@
+//! The root that a snapshot is of: a btrfs subvolume, a thin logical volume, or a file system of ZFS.
+
+use lockkeeper_config::settings::Snapshot as Choice;
+use serde::{Deserialize, Serialize};
+
+use super::{dataset::Dataset, subvolume::Subvolume, volume::Volume};
+
+/// What is the root.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Root {
+    /// A subvolume of btrfs.
+    Btrfs(Subvolume),
+    /// A thin volume of LVM.
+    LvmThin(Volume),
+    /// A file system of ZFS.
+    Zfs(Dataset),
+}
+
+/// What staging has arranged: the plan's transaction begins with a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arranged {
+    /// Of this root.
+    pub root: Root,
+    /// It has been taken.
+    pub taken: bool,
+}
+
+impl Root {
+    /// The setting that asks for snapshots of such a root.
+    pub(super) fn choice(&self) -> Choice {
+        match self {
+            Self::Btrfs(_) => Choice::Btrfs,
+            Self::LvmThin(_) => Choice::LvmThin,
+            Self::Zfs(_) => Choice::Zfs,
+        }
+    }
+
+    /// The same one, by its number and by the name the next boot looks for?
+    pub(super) fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Btrfs(a), Self::Btrfs(b)) => (&a.name, a.id) == (&b.name, b.id),
+            (Self::LvmThin(a), Self::LvmThin(b)) => a == b,
+            // Its name may have been changed since, by us.
+            (Self::Zfs(a), Self::Zfs(b)) => a.guid == b.guid,
+            (Self::Btrfs(_) | Self::LvmThin(_) | Self::Zfs(_), _) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use lockkeeper_core::packages::plan::PlanId;
+    use lockkeeper_host::layout::Layout;
+
+    use super::*;
+    use crate::{
+        plans::{self, Way},
+        snapshot::gone_back::gone_back,
+    };
+
+    fn roots() -> [Root; 3] {
+        let btrfs = r#"{"name": "@", "id": 256, "source": "/dev/vda1"}"#;
+        let thin = r#"{"group": "vg", "volume": "root", "uuid": "abc", "thin": 1}"#;
+        let zfs = r#"{"dataset": "rpool/ROOT/debian", "guid": 7}"#;
+        [btrfs, thin, zfs].map(|text| serde_json::from_str(text).unwrap())
+    }
+
+    #[test]
+    fn what_is_written_down_tells_the_kinds_apart() {
+        let roots = roots();
+        let choices = roots.each_ref().map(Root::choice);
+        assert_eq!(choices, [Choice::Btrfs, Choice::LvmThin, Choice::Zfs]);
+        for (i, a) in roots.iter().enumerate() {
+            let text = serde_json::to_string(a).unwrap();
+            assert_eq!(serde_json::from_str::<Root>(&text).unwrap(), *a);
+            for (j, b) in roots.iter().enumerate() {
+                assert_eq!(a.is(b), i == j);
+            }
+        }
+    }
+
+    #[test]
+    fn only_plans_that_were_gone_back_from_and_had_a_snapshot_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::system(dir.path());
+        assert_eq!(gone_back(&layout).unwrap(), []);
+        let [_, root, _] = roots();
+        let plan = |letters: &str, taken, attempts| {
+            let id = PlanId::parse(&letters.repeat(32)).unwrap();
+            fs::create_dir_all(layout.plan(&id)).unwrap();
+            let arranged = Arranged { root: root.clone(), taken };
+            plans::set_snapshot(&layout, &id, &arranged).unwrap();
+            plans::count_attempts(&layout, &id, Way::Back, attempts).unwrap();
+            id
+        };
+        plan("aa", true, 0);
+        plan("bb", false, 1);
+        let gone = plan("cc", true, 1);
+        assert_eq!(gone_back(&layout).unwrap(), [(gone.clone(), root.clone())]);
+        fs::write(layout.plan(&gone).join("snapshot.json"), "{").unwrap();
+        assert!(gone_back(&layout).is_err(), "unknown is not no");
+    }
+}

@@ -1,0 +1,230 @@
+//! Publishing into a bucket of Amazon S3, or of what speaks its protocol.
+
+use std::{
+    env,
+    fs::File,
+    io::{self, Seek as _},
+    path::Path,
+    time::Duration,
+};
+
+use futures_util::stream;
+use http_body_util::StreamBody;
+use hyper::body::{Bytes, Frame};
+use lockkeeper_host::digest;
+use lockkeeper_http as http;
+use reqwest::{Body, Client, Response, StatusCode, header::CONTENT_LENGTH};
+use rusty_s3::{Bucket as Place, Credentials, S3Action, UrlStyle};
+use sync_wrapper::SyncStream;
+use tokio::io::AsyncReadExt as _;
+use url::Url;
+
+/// What a target in a bucket begins with.
+pub const SCHEME: &str = "s3://";
+/// A request is signed for so long, and may take as long.
+const LIMIT: Duration = Duration::from_secs(300);
+/// A file may be sent this slowly, in bytes a second, beyond that.
+const SLOWEST: u64 = 100_000;
+/// Servers take no more at once.
+const LARGEST: u64 = 5 << 30;
+/// How much of a file is read at once.
+const PIECE: usize = 256 * 1024;
+/// Of what a server complains, so many bytes are shown.
+const MOST: usize = 4096;
+/// An object that is read has no more than so many bytes.
+const LONGEST: usize = 1 << 20;
+/// Where a file's digest is kept beside it: what a server makes of it (`ETag`) need not be one.
+const DIGEST: &str = "x-amz-meta-sha256";
+
+/// A folder in a bucket.
+pub struct Bucket {
+    place: Place,
+    credentials: Credentials,
+    prefix: String,
+    client: Client,
+}
+
+impl Bucket {
+    /// `s3://BUCKET[/FOLDER]`, with what the environment has for the tools of AWS: `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and `AWS_ENDPOINT_URL` for another server
+    /// than Amazon's.
+    ///
+    /// # Errors
+    /// In words, when something of that is missing or wrong.
+    #[allow(clippy::disallowed_methods)] // that these are in the environment is part of the protocol
+    pub fn of_environment(target: &str) -> Result<Self, String> {
+        Self::new(target, |name| env::var(name).ok().filter(|value| !value.is_empty()))
+    }
+
+    fn new(target: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let path = target.strip_prefix(SCHEME).unwrap_or(target);
+        let (name, folder) = path.split_once('/').unwrap_or((path, ""));
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        if name.is_empty() || !name.chars().all(plain) {
+            return Err(format!("{target}: a bucket has letters, digits, dots and dashes"));
+        }
+        let needed = |name: &str| {
+            setting(name).ok_or_else(|| format!("{target}: {name} is not in the environment"))
+        };
+        let (key, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?);
+        let credentials = match setting("AWS_SESSION_TOKEN") {
+            Some(token) => Credentials::new_with_token(key, secret, token),
+            None => Credentials::new(key, secret),
+        };
+        let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        let other = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
+        // Certificates are for one name before the server's.
+        let alone = other.is_some() || name.contains('.');
+        let style = if alone { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let server = other.unwrap_or_else(|| format!("https://s3.{region}.{}", domain(&region)));
+        let url = Url::parse(&server).map_err(|error| format!("{server}: {error}"))?;
+        let place = Place::new(url, style, name.to_owned(), region);
+        let place = place.map_err(|error| format!("{server}: {error}"))?;
+        // A redirection would need another signature.
+        let client = http::builder(None)?.redirect(reqwest::redirect::Policy::none());
+        let client = client.timeout(LIMIT).build().map_err(|error| http::cause(&error))?;
+        let folder = folder.trim_matches('/');
+        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        Ok(Self { place, credentials, prefix, client })
+    }
+
+    /// Has the bucket have a file; `false` when it had the very same already. `digest`: its SHA-256, where
+    /// that is known. `fixed`: what has that name never changes, so that everybody may keep it.
+    ///
+    /// # Errors
+    /// In words, what the server, or the way to it, has against that.
+    pub async fn put(
+        &self,
+        name: &str,
+        file: &Path,
+        digest: Option<&str>,
+        fixed: bool,
+    ) -> Result<bool, String> {
+        let object = format!("{}{name}", self.prefix);
+        let failed = |error: io::Error| format!("{}: {error}", file.display());
+        let mut content = File::open(file).map_err(failed)?;
+        let size = content.metadata().map_err(failed)?.len();
+        if size > LARGEST {
+            return Err(format!("{name} has {size} bytes, and a bucket takes 5 GiB in one file"));
+        }
+        let digest = match digest {
+            Some(digest) => digest.to_owned(),
+            None => digest::sha256(&mut content, |_| Ok(())).map_err(failed)?,
+        };
+        if self.has(&object, &digest, size).await? {
+            return Ok(false);
+        }
+        let mut action = self.place.put_object(Some(&self.credentials), &object);
+        let keeping = if fixed { "max-age=31536000, immutable" } else { "no-cache" };
+        let is_document = name.rsplit('.').next() == Some("json");
+        let kind = if is_document { "application/json" } else { "application/octet-stream" };
+        let headers = [("cache-control", keeping), ("content-type", kind), (DIGEST, &digest)];
+        for (name, value) in headers {
+            action.headers_mut().insert(name, value);
+        }
+        let limit = LIMIT + Duration::from_secs(size / SLOWEST);
+        content.rewind().map_err(failed)?;
+        let mut request = self.client.put(action.sign(limit)).timeout(limit);
+        request = request.header(CONTENT_LENGTH, size).body(body(content, size));
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        let answer = request.send().await.map_err(|error| http::cause(&error))?;
+        if answer.status().is_success() {
+            return Ok(true);
+        }
+        Err(refused(&object, answer).await)
+    }
+
+    /// What an object has in it; `None` where there is none, or it may not be read.
+    pub async fn read(&self, name: &str) -> Option<Vec<u8>> {
+        let object = format!("{}{name}", self.prefix);
+        let action = self.place.get_object(Some(&self.credentials), &object);
+        let answer = self.client.get(action.sign(LIMIT)).send().await.ok()?;
+        let answer = answer.status().is_success().then_some(answer)?;
+        http::body(answer, LONGEST).await.ok()
+    }
+
+    /// Whether there is an object of this name that was put with this digest, and has this size.
+    async fn has(&self, object: &str, digest: &str, size: u64) -> Result<bool, String> {
+        let action = self.place.head_object(Some(&self.credentials), object);
+        let answer = self.client.head(action.sign(LIMIT)).send().await;
+        let answer = answer.map_err(|error| http::cause(&error))?;
+        match answer.status() {
+            StatusCode::NOT_FOUND => Ok(false),
+            status if status.is_success() => {
+                let named = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
+                let length = named(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
+                Ok(named(DIGEST) == Some(digest) && length.is_none_or(|length: u64| length == size))
+            }
+            // Whoever may not list a bucket is not told either that an object is not there.
+            StatusCode::FORBIDDEN => Ok(false),
+            _ => Err(refused(object, answer).await),
+        }
+    }
+}
+
+/// Where Amazon has the servers of a region.
+fn domain(region: &str) -> &'static str {
+    match region.split_once('-') {
+        Some(("cn", _)) => "amazonaws.com.cn",
+        Some(("eusc", _)) => "amazonaws.eu",
+        _ => "amazonaws.com",
+    }
+}
+
+/// A file's content, read as it is sent.
+fn body(file: File, size: u64) -> Body {
+    let file = tokio::fs::File::from_std(file).take(size);
+    let pieces = stream::try_unfold(file, |mut file| async {
+        let mut piece = vec![0; PIECE];
+        let count = file.read(&mut piece).await?;
+        piece.truncate(count);
+        Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(piece)), file)))
+    });
+    Body::wrap(StreamBody::new(SyncStream::new(pieces)))
+}
+
+/// What a server says, which is XML with a sentence in it.
+async fn refused(object: &str, answer: Response) -> String {
+    let status = answer.status();
+    let body = http::body(answer, MOST).await.unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    let part = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once('<')?.0.to_owned())
+    };
+    let said = part("Message").or_else(|| part("Code"));
+    said.map_or_else(|| format!("{object}: {status}"), |said| format!("{object}: {status}: {said}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn made(target: &str, settings: &[(&str, &str)]) -> Result<String, String> {
+        let setting = |name: &str| {
+            settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        };
+        let bucket = Bucket::new(target, setting)?;
+        Ok(bucket.place.object_url(&format!("{}x.json", bucket.prefix)).to_string())
+    }
+
+    #[test]
+    fn a_target_and_the_environment_say_where_a_file_goes() {
+        let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+        let with = |more: &[(&'static str, &'static str)]| [&keys[..], more].concat();
+        let url = made("s3://fleet/prod/", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
+        assert_eq!(url, "https://fleet.s3.eu-west-1.amazonaws.com/prod/x.json");
+        let url = made("s3://fleet.example.com", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
+        assert_eq!(url, "https://s3.eu-west-1.amazonaws.com/fleet.example.com/x.json");
+        let url = made("s3://fleet", &with(&[("AWS_REGION", "cn-north-1")])).unwrap();
+        assert_eq!(url, "https://fleet.s3.cn-north-1.amazonaws.com.cn/x.json");
+        let own = with(&[("AWS_ENDPOINT_URL", "https://s3.example.com")]);
+        assert_eq!(made("s3://fleet", &own).unwrap(), "https://s3.example.com/fleet/x.json");
+        let said = made("s3://fleet", &keys[..1]).unwrap_err();
+        assert_eq!(said, "s3://fleet: AWS_SECRET_ACCESS_KEY is not in the environment");
+        assert!(made("s3://", &keys).unwrap_err().contains("a bucket has letters"));
+    }
+}

@@ -1,0 +1,42 @@
+//! What the `channel` commands share.
+
+use std::{
+    io::{self, Write},
+    path::Path,
+};
+
+use lockkeeper_core::{channel::release::Set, error::chain};
+use lockkeeper_packages::{
+    apt::set::{InstalledSet, installed_set},
+    this_system,
+};
+use lockkeeper_publish::{Lifetimes, Publisher};
+
+use crate::error::CliError;
+
+/// The channel in a folder.
+pub(super) fn open(folder: &Path) -> Result<Publisher, CliError> {
+    Ok(Publisher::open(folder, Lifetimes::default())?)
+}
+
+/// What this machine runs, with a warning for what nobody else could install.
+pub(super) async fn this_machine() -> Result<Set, CliError> {
+    let system = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    let known = installed_set().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    let InstalledSet { known: packages, unknown, variant } = known;
+    for package in unknown {
+        writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;
+    }
+    if packages.is_empty() {
+        let said = "the archives of this machine know none of its packages: apt-get update";
+        return Err(CliError::Failed(said.to_owned()));
+    }
+    let (distribution, arch) = (system.0, variant.unwrap_or(system.1));
+    let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
+    Ok(Set { distribution: id, codename, arch, archives, packages, image: None })
+}
+
+pub(super) fn say(text: &str) -> Result<u8, CliError> {
+    io::stdout().write_all(text.as_bytes())?;
+    Ok(0)
+}

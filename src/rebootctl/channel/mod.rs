@@ -1,0 +1,107 @@
+//! `rebootctl channel`: the admin's side of release channels.
+
+pub(crate) mod args;
+mod common;
+mod edit;
+mod publish;
+mod source;
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use lockkeeper_channel::ChannelError;
+use lockkeeper_core::error::chain;
+use lockkeeper_host::clock;
+use lockkeeper_publish::{Lifetimes, PublishError, Publisher, Turn};
+
+use self::{
+    args::{ChannelArgs, ChannelCommand},
+    common::{open, say, this_machine},
+};
+use super::error::CliError;
+
+/// Who refreshes a channel is told so long before releases are not believed any more.
+const SOON: Duration = Duration::from_secs(45 * 24 * 60 * 60);
+
+/// Runs it.
+pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
+    let folder = args.folder.as_path();
+    // What only reads sees the old channel or the new one.
+    let reads = matches!(
+        args.command,
+        ChannelCommand::Set
+            | ChannelCommand::Show { .. }
+            | ChannelCommand::Verify { .. }
+            | ChannelCommand::Mirror { .. }
+    );
+    let _turn = (!reads).then(|| {
+        Turn::take(folder, || {
+            let folder = folder.display();
+            let _ = writeln!(io::stderr(), "waiting for another command that changes {folder}");
+        })
+    });
+    let now = clock::wall();
+    match args.command {
+        ChannelCommand::Init { channels, root_keys, threshold } => {
+            let keys = (root_keys, threshold);
+            Publisher::create(folder, &channels, keys, Lifetimes::default(), now).await?;
+            say(&format!(
+                "{} is there, with the channels {}\n\
+                 publish: public/\n\
+                 put on nodes as the root that they trust: public/metadata/1.root.json\n\
+                 keep away from here: keys/root-*.pem\n",
+                folder.display(),
+                channels.join(", ")
+            ))
+        }
+        ChannelCommand::Set => {
+            let set = this_machine().await?;
+            say(&(serde_json::to_string_pretty(&set).map_err(io::Error::from)? + "\n"))
+        }
+        ChannelCommand::Add(args) => edit::add(folder, *args, now).await,
+        ChannelCommand::Promote { release, from, to, pace } => {
+            edit::promote(folder, &release, (&from, &to), pace, now).await
+        }
+        ChannelCommand::Rollout { change } => edit::rollout(folder, change, now).await,
+        ChannelCommand::Recall { release, reason, back_to, channel } => {
+            edit::recall(folder, &release, &reason, back_to.as_ref(), channel.as_deref(), now).await
+        }
+        ChannelCommand::LiftBarrier { release, channel } => {
+            edit::lift_barrier(folder, &release, channel.as_deref(), now).await
+        }
+        ChannelCommand::Show { json } => edit::show(folder, json, now),
+        ChannelCommand::Refresh => {
+            let mut publisher = open(folder)?;
+            let until = publisher.refresh(now).await?;
+            let soon = until < now + SOON;
+            let warning = format!(
+                "releases are signed until {until} only: do this once where keys/release.pem is\n"
+            );
+            say(&format!("signed again: publish it\n{}", if soon { &warning } else { "" }))
+        }
+        ChannelCommand::RenewRoot { replace, key } => {
+            let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
+            let version = open(folder)?.renew_root(&replace, &key, now).await?;
+            say(&format!("root {version} is signed; publish it\n"))
+        }
+        ChannelCommand::Verify { source, root } => source::verify(&source, &root).await,
+        ChannelCommand::Publish { target } => publish::publish(folder, &target).await,
+        ChannelCommand::Mirror { source, target, root } => {
+            source::mirror_to(&source, &target, &root).await
+        }
+    }
+}
+
+impl From<PublishError> for CliError {
+    fn from(error: PublishError) -> Self {
+        Self::Failed(chain(&error))
+    }
+}
+
+impl From<ChannelError> for CliError {
+    fn from(error: ChannelError) -> Self {
+        Self::Failed(chain(&error))
+    }
+}

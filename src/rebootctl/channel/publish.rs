@@ -1,0 +1,175 @@
+//! Where ours is published.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::{
+    digest::{hex, is_sha256},
+    error::chain,
+};
+use lockkeeper_host::{command::Command, state_file};
+use lockkeeper_publish::bucket::{self, Bucket};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use super::common::say;
+use crate::error::CliError;
+
+/// What is published.
+const PARTS: [&str; 2] = ["targets", "metadata"];
+/// What says that all else is there; it goes last.
+const LAST: &str = "metadata/timestamp.json";
+/// What tells one channel from another.
+const FIRST: &str = "metadata/1.root.json";
+
+/// Copies what is published: the timestamp at the end, so that whoever reads meanwhile sees the old
+/// channel or the new one.
+pub(super) async fn publish(folder: &Path, target: &str) -> Result<u8, CliError> {
+    let public = folder.join("public");
+    if !public.join(LAST).is_file() {
+        let said = format!("{} has no channel: rebootctl channel init", folder.display());
+        return Err(CliError::Failed(said));
+    }
+    let remote = target.contains(':') && !Path::new(target).exists();
+    let count = if target.starts_with(bucket::SCHEME) {
+        into_bucket(&public, target).await?
+    } else if remote {
+        by_rsync(&public, target).await?
+    } else {
+        by_copy(&public, target)?
+    };
+    say(&format!("{target} is up to date: {count}\n"))
+}
+
+/// Refuses to replace what was not made in this folder: by somebody with a copy of it, or by this one before an older
+/// copy was put back. `there`: reads what is published now; what cannot be read is no objection.
+fn check(
+    public: &Path,
+    target: &str,
+    there: impl Fn(&str) -> Option<Vec<u8>>,
+) -> Result<(), CliError> {
+    let ours = |file: &str| fs::read(public.join(file)).ok();
+    let Some(published) = there(LAST).filter(|text| Some(text) != ours(LAST).as_ref()) else {
+        return Ok(());
+    };
+    if there(FIRST) != ours(FIRST) {
+        return Ok(());
+    }
+    let (published, last): (Value, Value) =
+        (document(&published), document(&ours(LAST).unwrap_or_default()));
+    let snapshot = &published["signed"]["meta"]["snapshot.json"];
+    let (Some(number), Some(digest)) =
+        (snapshot["version"].as_u64(), snapshot["hashes"]["sha256"].as_str())
+    else {
+        return Ok(());
+    };
+    let known = match ours(&format!("metadata/{number}.snapshot.json")) {
+        Some(text) => hex(&Sha256::digest(text)) == digest,
+        // Somebody may have removed what is old.
+        None => Some(number) < last["signed"]["meta"]["snapshot.json"]["version"].as_u64(),
+    };
+    if known {
+        return Ok(());
+    }
+    let public = public.display();
+    Err(CliError::Failed(format!(
+        "{target} has changes that were not made in this folder: by a colleague, or by you before an older copy of it \
+         was put back. Nothing was published. Get them, and make your own change once more: \
+         rebootctl channel mirror WHERE-NODES-FETCH-IT {public} --root {public}/{FIRST}"
+    )))
+}
+
+fn document(text: &[u8]) -> Value {
+    serde_json::from_slice(text).unwrap_or_default()
+}
+
+async fn by_rsync(public: &Path, target: &str) -> Result<String, CliError> {
+    let from = format!("{}/", public.display());
+    let to = format!("{}/", target.trim_end_matches('/'));
+    let seen = tempfile::tempdir()?;
+    let only = ["--recursive", "--include=/metadata/", "--include=/metadata/timestamp.json"];
+    let only =
+        Command::new("rsync").args(only).args(["--include=/metadata/1.root.json", "--exclude=*"]);
+    // It fails where nothing is there yet, or nothing may be read.
+    let _ = only.arg("--").arg(&to).arg(seen.path()).output().await;
+    check(public, target, |file| fs::read(seen.path().join(file)).ok())?;
+    let all = ["--recursive", "--times", "--chmod=D755,F644", "--delay-updates"];
+    let rounds: [&[&str]; 2] = [
+        &["--exclude=/metadata/timestamp.json", "--exclude=/.seen"],
+        &["--include=/metadata/", "--include=/metadata/timestamp.json", "--exclude=*"],
+    ];
+    for round in rounds {
+        let rsync = Command::new("rsync").args(all).args(round).arg("--").arg(&from).arg(&to);
+        rsync.output().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    }
+    Ok("by rsync".to_owned())
+}
+
+async fn into_bucket(public: &Path, target: &str) -> Result<String, CliError> {
+    let bucket = Bucket::of_environment(target).map_err(CliError::Failed)?;
+    let (last, first) = (bucket.read(LAST).await, bucket.read(FIRST).await);
+    check(public, target, |file| if file == LAST { last.clone() } else { first.clone() })?;
+    let (files, mut new) = (files(public)?, 0);
+    for file in &files {
+        let (name, fixed) = (file.to_string_lossy(), file != Path::new(LAST));
+        let put = bucket.put(&name, &public.join(file), digest_in(file), fixed).await;
+        new += usize::from(put.map_err(|why| CliError::Failed(format!("{target}: {why}")))?);
+    }
+    Ok(format!("{new} of {} files are new", files.len()))
+}
+
+fn by_copy(public: &Path, target: &str) -> Result<String, CliError> {
+    check(public, target, |file| fs::read(Path::new(target).join(file)).ok())?;
+    let target = Path::new(target);
+    let (files, mut new) = (files(public)?, 0);
+    for part in PARTS {
+        let made = target.join(part);
+        fs::create_dir_all(&made).map_err(failed(&made))?;
+    }
+    for file in &files {
+        let (from, path) = (public.join(file), target.join(file));
+        if is_same(file, &from, &path).map_err(failed(file))? {
+            continue;
+        }
+        let mut source = fs::File::open(&from).map_err(failed(file))?;
+        state_file::replace_from(&path, &mut source, 0o644).map_err(failed(&path))?;
+        new += 1;
+    }
+    Ok(format!("{new} of {} files are new", files.len()))
+}
+
+/// The digest that a target's name begins with.
+fn digest_in(file: &Path) -> Option<&str> {
+    let (digest, _) = file.strip_prefix("targets").ok()?.to_str()?.split_once('.')?;
+    is_sha256(digest).then_some(digest)
+}
+
+/// Whether a copy need not be made again. Only whole files get a name, and a target's says what is in it.
+fn is_same(file: &Path, from: &Path, copy: &Path) -> io::Result<bool> {
+    let size = fs::metadata(from)?.len();
+    if !fs::metadata(copy).is_ok_and(|there| there.is_file() && there.len() == size) {
+        return Ok(false);
+    }
+    Ok(digest_in(file).is_some() || fs::read(from)? == fs::read(copy)?)
+}
+
+/// The published files, in the order in which they may be seen by others.
+fn files(public: &Path) -> Result<Vec<PathBuf>, CliError> {
+    let mut files = Vec::new();
+    for part in PARTS {
+        let from = public.join(part);
+        for entry in fs::read_dir(&from).map_err(failed(&from))? {
+            let name = entry.map_err(failed(&from))?.file_name();
+            files.push(Path::new(part).join(name));
+        }
+    }
+    files.sort_by_key(|file| file == Path::new(LAST));
+    Ok(files)
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+    let path = path.to_owned();
+    move |error| CliError::Failed(format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,206 @@
+//! Commands that ask the agent.
+
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    path::Path,
+    time::Duration,
+};
+
+use lockkeeper_api::{
+    agent::{AcceptRequest, AcceptedDoc, StatusDoc, SupplyDoc},
+    executor::{Changelog, PlanDetails},
+};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    cycle::{
+        explain::Explanation,
+        progress::Progress,
+        verdict::{Verdict, Word},
+    },
+    packages::denied::Lift,
+    workloads::outlook::Outlook,
+};
+use lockkeeper_host::clock;
+
+use super::reach::{self, control_proxy, status_proxy};
+use crate::{
+    error::CliError,
+    output::{print, print_json, write},
+    plans, render,
+};
+
+pub async fn explain(json: bool) -> Result<u8, CliError> {
+    let doc: Explanation = serde_json::from_str(&status_proxy().await?.explain().await?)?;
+    if json { print_json(&doc) } else { print(&render::explain(&doc, clock::wall())) }
+}
+
+pub async fn check(json: bool) -> Result<u8, CliError> {
+    let control = control_proxy().await?;
+    let said = tokio::select! {
+        said = control.check() => said?,
+        never = show_progress() => return never,
+    };
+    clear_line();
+    let doc: SupplyDoc = serde_json::from_str(&said)?;
+    let doc = with_details(doc).await;
+    if json {
+        print_json(&doc)?;
+    } else {
+        print(&plans::supply(&doc, clock::wall()))?;
+    }
+    match doc.problem {
+        None => Ok(0),
+        Some(problem) => Err(CliError::Failed(problem.text)),
+    }
+}
+
+pub async fn plan(json: bool) -> Result<u8, CliError> {
+    let status = reach::status().await?;
+    if !json && let Some(text) = plans::not_looked(&status) {
+        return print(text);
+    }
+    let StatusDoc { staged, kept_back, verdict, mut also, .. } = status;
+    let fails = |verdict: &Verdict| verdict.is(Word::CheckFailed) || verdict.is(Word::StageFailed);
+    also.extend(Some(verdict).filter(|verdict| fails(verdict) || verdict.is(Word::SourceSilent)));
+    let problem = also.iter().find(|verdict| fails(verdict)).cloned();
+    let doc = SupplyDoc { staged, kept_back, problem, also, details: None };
+    let doc = with_details(doc).await;
+    if json { print_json(&doc) } else { print(&plans::supply(&doc, clock::wall())) }
+}
+
+/// With what is known of the plan besides, if it can be had: the plan is shown all the same.
+async fn with_details(doc: SupplyDoc) -> SupplyDoc {
+    let Some(plan) = &doc.staged else { return doc };
+    let details = async {
+        let said = status_proxy().await?.details().await?;
+        Ok::<Option<PlanDetails>, CliError>(serde_json::from_str(&said)?)
+    };
+    let details = details.await.ok().flatten().filter(|details| details.id == plan.id);
+    SupplyDoc { details, ..doc }
+}
+
+/// What is new in the staged packages, or in `package`.
+pub async fn changelogs(package: &str, json: bool) -> Result<u8, CliError> {
+    let said = control_proxy().await?.changelogs(package).await?;
+    let found: Vec<Changelog> = serde_json::from_str(&said)?;
+    if found.is_empty() {
+        return Err(CliError::Failed(format!("{package} is not staged")));
+    }
+    if json { print_json(&found) } else { print(&plans::changelogs(&found)) }
+}
+
+/// What becomes of everything that runs in a reboot.
+pub async fn workloads(json: bool) -> Result<u8, CliError> {
+    let doc: Outlook = serde_json::from_str(&control_proxy().await?.workloads().await?)?;
+    if json {
+        print_json(&doc)?;
+    } else {
+        print(&render::outlook(&doc))?;
+    }
+    Ok(u8::from(!doc.blocking.is_empty()))
+}
+
+pub async fn apply() -> Result<u8, CliError> {
+    control_proxy().await?.apply().await?;
+    print(
+        "asked; `rebootctl watch` shows how far it is, `rebootctl explain` what it waits for, \
+         `rebootctl cancel` takes it back\n",
+    )
+}
+
+pub async fn reboot(now: bool) -> Result<u8, CliError> {
+    control_proxy().await?.reboot(now).await?;
+    print("asked; `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n")
+}
+
+/// What only the agent knows about a good configuration: it was not reloaded, or it leaves the kernel out.
+pub(crate) async fn notes_on_config() -> Result<(), CliError> {
+    let Ok(status) = reach::status().await else { return Ok(()) };
+    if let Some(why) = &status.config_problem {
+        print(&format!("not in force yet: {why}\n"))?;
+    }
+    let loaded = config::load(Path::new("/")).ok();
+    if let Some(kernel) = loaded.and_then(|loaded| plans::kernel(&status, &loaded.settings)) {
+        print(&format!("note: {kernel}\n"))?;
+    }
+    Ok(())
+}
+
+/// Asks for a reboot that installs nothing.
+pub(crate) async fn rehearse(now: bool) -> Result<u8, CliError> {
+    control_proxy().await?.rehearse(now).await?;
+    print(
+        "asked; `rebootctl explain` says what it waits for, and after the reboot what did not come back; \
+         `rebootctl cancel` takes it back\n",
+    )
+}
+
+/// Takes this machine as it is.
+pub async fn accept(request: AcceptRequest, json: bool) -> Result<u8, CliError> {
+    let said = control_proxy().await?.accept(&serde_json::to_string(&request)?).await?;
+    let doc: AcceptedDoc = serde_json::from_str(&said)?;
+    if json { print_json(&doc) } else { print(&render::accepted(&doc)) }
+}
+
+pub(crate) async fn cancel() -> Result<u8, CliError> {
+    control_proxy().await?.cancel().await?;
+    Ok(0)
+}
+
+/// Lets what failed be tried again.
+pub async fn allow(name: &str, json: bool) -> Result<u8, CliError> {
+    let lift: Lift = serde_json::from_str(&control_proxy().await?.allow(name).await?)?;
+    if json {
+        return print_json(&lift);
+    }
+    print(&format!("allowed again: {}\n", lift.words().join(", ")))
+}
+
+/// Shows how far work on this machine has come, until it is interrupted.
+pub async fn watch() -> Result<u8, CliError> {
+    let status = status_proxy().await?;
+    let terminal = io::stdout().is_terminal();
+    let mut shown = String::new();
+    loop {
+        let progress: Option<Progress> = serde_json::from_str(&status.progress().await?)?;
+        let line = match &progress {
+            Some(progress) => render::bar(progress),
+            None => "nothing is being staged or installed".to_owned(),
+        };
+        if line != shown {
+            let (start, end) = if terminal { (CLEAR, "") } else { ("", "\n") };
+            write(&format!("{start}{line}{end}"))?;
+            io::stdout().flush()?;
+            shown = line;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Between two looks at how far work has come.
+const LOOK: Duration = Duration::from_millis(500);
+/// To the beginning of the line, and away with what is there.
+const CLEAR: &str = "\r\x1b[K";
+
+/// A bar on a terminal, beside an answer that is waited for. Never ends; does nothing without a terminal,
+/// or where the agent does not say.
+async fn show_progress() -> Result<u8, CliError> {
+    if !io::stderr().is_terminal() {
+        return std::future::pending().await;
+    }
+    let status = status_proxy().await?;
+    loop {
+        let said = status.progress().await.unwrap_or_default();
+        if let Ok(Some(progress)) = serde_json::from_str::<Option<Progress>>(&said) {
+            let _ = write!(io::stderr(), "{CLEAR}{}", render::bar(&progress));
+            let _ = io::stderr().flush();
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+fn clear_line() {
+    if io::stderr().is_terminal() {
+        let _ = write!(io::stderr(), "{CLEAR}");
+    }
+}

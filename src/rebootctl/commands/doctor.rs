@@ -1,0 +1,344 @@
+//! `doctor`: gathers the facts; what they mean is decided in the core.
+
+use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
+
+use lockkeeper_api::{
+    agent::{ControlProxy, StatusDoc, StatusProxy},
+    executor::PlanDetails,
+};
+use lockkeeper_config::{
+    self as config,
+    probes::Target as Asked,
+    settings::{Settings, Strategy},
+};
+use lockkeeper_core::{
+    doctor::{
+        Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, duplicates, examine, in_trouble,
+        messages,
+    },
+    error::chain,
+    lock::semaphore::{MEMBERS_GROUP, SlotsView},
+    workloads::outlook::Outlook,
+};
+use lockkeeper_host::{accounts::Credentials, clock, forgets, layout::Layout, node, trust};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{Access, EtcdStore},
+    fleetlock::wire::NONCE,
+};
+use lockkeeper_named_files as named_files;
+use lockkeeper_systemd::{Systemd, scripts};
+use serde::Serialize;
+
+use super::{
+    hooks,
+    reach::{Reach, access, credentials, options},
+};
+use crate::{
+    args::Target,
+    error::{CliError, TROUBLE},
+    neighbours,
+    output::{print, print_json},
+    plans::kernel,
+    render,
+};
+
+/// The longest wait for the fleet's records.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What `doctor --json` prints.
+#[derive(Debug, Serialize)]
+struct Document<'a> {
+    schema: u32,
+    trouble: bool,
+    findings: &'a [Finding],
+}
+
+/// Examines the lock at `target`, or this machine's, whose configuration is under `root`.
+pub async fn doctor(
+    json: bool,
+    target: &Target,
+    root: &Path,
+    apt_config: Option<&Path>,
+) -> Result<u8, CliError> {
+    let facts = match Reach::of(target) {
+        Reach::Store(store) => {
+            Facts { machine: None, store: Some(elsewhere(&store, target).await) }
+        }
+        Reach::Agent => of_this_machine(root, apt_config).await,
+    };
+    let mut findings = examine(&facts);
+    messages::add(&mut findings, &Reach::of(target).message_problems().await);
+    // The other findings say why a fleet cannot be read.
+    if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
+        && let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_TIMEOUT, Reach::of(target).fleet()).await
+    {
+        duplicates::add(&mut findings, &fleet);
+    }
+    let trouble = in_trouble(&findings);
+    if json {
+        print_json(&Document { schema: 1, trouble, findings: &findings })?;
+    } else {
+        print(&render::doctor(&findings))?;
+    }
+    Ok(if trouble { TROUBLE } else { 0 })
+}
+
+/// A lock looked at from any machine.
+async fn elsewhere(store: &SlotStore, target: &Target) -> Store {
+    let access = access(target);
+    let place = Place {
+        access: &access,
+        prefix: &target.prefix,
+        groups: target.group.as_ref().map(std::slice::from_ref),
+        target: options(&access),
+    };
+    place.facts(store).await
+}
+
+async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
+    let loaded = config::load(root);
+    let unusable_files = loaded.as_ref().ok().and_then(|loaded| unusable_files(root, loaded));
+    let settings = loaded.map(|loaded| loaded.settings);
+    let neighbours = neighbours::look(root, apt_config).await.map_err(|error| chain(&error));
+    let (status, clock, outlook) = on_the_bus().await;
+    let read = status.as_ref().ok().zip(settings.as_ref().ok());
+    let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
+    let machine = Machine {
+        credential_denied: on_etcd.and_then(credential_denied),
+        unusable_files: unusable_files.unwrap_or_default(),
+        mode: mode(&settings),
+        clock,
+        neighbours,
+        checks: unrunnable(root, &settings),
+        hooks: hooks::unrunnable(root, settings.as_ref().ok()),
+        folder_moved: lockkeeper_host::layout::is_link(),
+        root_forgets: forgets::sentence(&Layout::system(Path::new("/nonexistent"))),
+        kernel_left_out: read.and_then(|(status, settings)| kernel(status, settings)),
+        without_rollback: without_rollback().await.unwrap_or_default(),
+        agent: status.map(agent),
+        at_risk: outlook.at_risk().collect(),
+        failing: outlook.checks,
+    };
+    let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
+        Some(settings) => Some(configured(settings).await),
+        None => None,
+    };
+    Facts { machine: Some(machine), store }
+}
+
+/// The files that the agent cannot use. Only root can test that, and only on the running system.
+fn unusable_files(root: &Path, loaded: &config::Loaded) -> Option<Vec<String>> {
+    let agent = Credentials::of_account(named_files::AGENT.user).filter(|_| root == "/")?;
+    named_files::agent_problems(loaded, &agent).ok()
+}
+
+/// A file for etcd that this user may not read. That says nothing about the agent.
+fn credential_denied(settings: &Settings) -> Option<String> {
+    let Access { ca_file, cert_file, key_file, password_file, .. } = Access::from(&settings.etcd);
+    let mut files = [ca_file, cert_file, key_file, password_file].into_iter().flatten();
+    let denied = files.find(|file| {
+        File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    });
+    denied.map(|file| file.display().to_string())
+}
+
+/// The lock that this machine's configuration names.
+async fn configured(settings: &Settings) -> Store {
+    let etcd = &settings.etcd;
+    let access = Access::from(etcd);
+    let place = Place {
+        access: &access,
+        prefix: &etcd.prefix,
+        groups: Some(&settings.lock.groups),
+        target: String::new(),
+    };
+    let store = EtcdStore::new(&access, &etcd.prefix);
+    place.facts(&SlotStore::Etcd(store)).await
+}
+
+/// `etcdctl` for the same etcd. It asks for the password of a user by itself.
+fn etcdctl(access: &Access) -> String {
+    let open = Access { password_file: None, ..access.clone() };
+    let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
+    std::iter::once(start).chain(credentials(&open, '=')).collect()
+}
+
+/// Which lock, also for the commands that are printed.
+struct Place<'a> {
+    access: &'a Access,
+    prefix: &'a str,
+    /// The groups to look at; all the store knows where none are given.
+    groups: Option<&'a [String]>,
+    target: String,
+}
+
+impl Place<'_> {
+    async fn facts(self, store: &SlotStore) -> Store {
+        let own = node::addresses().unwrap_or_default();
+        let cluster = match store.cluster(&own).await {
+            Ok(Some(cluster)) => Ok(cluster),
+            Ok(None) => Err("the lock is a local file".to_owned()),
+            Err(why) => Err(why),
+        };
+        let why = "etcd has no quorum".to_owned();
+        let (mut groups, mut known) = (BTreeMap::new(), Err(why));
+        if let Some(cluster) = cluster.as_ref().ok().filter(|cluster| cluster.has_quorum()) {
+            groups = self.views(store, cluster.member_here()).await;
+            known = nodes(store, groups.values().flatten()).await;
+        }
+        Store {
+            etcdctl: etcdctl(self.access),
+            target: self.target,
+            prefix: self.prefix.trim_end_matches('/').to_owned(),
+            cluster,
+            groups,
+            nodes: known,
+        }
+    }
+
+    /// The groups, each read by itself, so that one that cannot be read hides no other.
+    async fn views(
+        &self,
+        store: &SlotStore,
+        member_here: bool,
+    ) -> BTreeMap<String, Result<SlotsView, String>> {
+        let mut groups = match self.groups {
+            Some(groups) => groups.to_vec(),
+            None => match store.groups().await {
+                Ok(groups) => groups,
+                Err(error) => return BTreeMap::from([("*".to_owned(), Err(chain(&error)))]),
+            },
+        };
+        if member_here && self.target.is_empty() {
+            groups.push(MEMBERS_GROUP.to_owned());
+        }
+        let mut views = BTreeMap::new();
+        for group in groups {
+            let seen = store.view(std::slice::from_ref(&group)).await;
+            let view = seen.map(|mut views| views.remove(&group).unwrap_or_default());
+            views.insert(group, view.map_err(|error| chain(&error)));
+        }
+        views
+    }
+}
+
+/// The agents that report to etcd, and the hub's clients that hold a slot in `views`.
+async fn nodes<'a>(
+    store: &SlotStore,
+    views: impl Iterator<Item = &'a SlotsView>,
+) -> Result<BTreeMap<String, Node>, String> {
+    let (records, alive) =
+        tokio::try_join!(store.nodes(), store.alive()).map_err(|error| chain(&error))?;
+    let node = |(id, record): (String, NodeRecord)| {
+        let alive = alive.contains(&id);
+        (id, Node { name: record.name, phase: record.phase, alive })
+    };
+    let mut nodes: BTreeMap<_, _> = records.into_iter().map(node).collect();
+    for holder in views.flat_map(|view| &view.slots.holders).filter(|holder| holder.nonce == NONCE)
+    {
+        let record = store.client(&holder.node).await.map_err(|error| chain(&error))?;
+        nodes.insert(holder.node.clone(), Node::of_client(holder, record.as_ref(), clock::wall()));
+    }
+    Ok(nodes)
+}
+
+fn mode(settings: &Result<Settings, config::ConfigErrors>) -> Result<Mode, String> {
+    match settings {
+        Ok(settings) => Ok(match settings.strategy {
+            Strategy::Off => Mode::Off,
+            Strategy::Reboot => Mode::Alone,
+            Strategy::EtcdLock | Strategy::FleetLock => Mode::Fleet,
+        }),
+        Err(errors) => Err(chain(errors)),
+    }
+}
+
+/// What the agent says, whether the clock is right, and what any reboot would lose.
+async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlook) {
+    let bus = match zbus::Connection::system().await {
+        Ok(bus) => bus,
+        Err(error) => {
+            let why = format!("the system bus cannot be used: {}", chain(&error));
+            return (Err(why.clone()), Err(why), Outlook::default());
+        }
+    };
+    let clock = Systemd::new(bus.clone()).clock_synchronised().await;
+    let clock = clock.map_err(|error| chain(&error));
+    (status(&bus).await, clock, outlook(&bus).await.unwrap_or_default())
+}
+
+/// What any reboot would lose, and which checks fail. Only root and the group may ask; an agent that does not
+/// answer is a finding of its own.
+async fn outlook(bus: &zbus::Connection) -> Option<Outlook> {
+    let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
+    serde_json::from_str(&outlook).ok()
+}
+
+/// The packages of the staged plan that could not be saved.
+async fn without_rollback() -> Option<Vec<String>> {
+    let bus = zbus::Connection::system().await.ok()?;
+    let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
+    Some(serde_json::from_str::<Option<PlanDetails>>(&details).ok()??.without_way_back)
+}
+
+/// The admin's checks that cannot be run, as their files show; the executor would say the same.
+fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) -> Vec<String> {
+    let programs = scripts::find(root, &scripts::folders("health.d")).into_iter();
+    let programs = programs.map(|found| (format!("check {}", found.name), found.program));
+    let probes = settings.iter().flat_map(|settings| &settings.probes);
+    let commands = probes.filter_map(|probe| match &probe.target {
+        Asked::Command(argv) => {
+            let program = Path::new(argv.first()?);
+            Some((format!("probe {}", probe.name), trust::trusted(root, program)))
+        }
+        Asked::Http { .. } | Asked::Tcp(_) => None,
+    });
+    let all = programs.chain(commands);
+    all.filter_map(|(name, program)| Some(format!("{name} cannot be run: {}", program.err()?)))
+        .collect()
+}
+
+async fn status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
+    let proxy = StatusProxy::new(bus).await.map_err(|error| chain(&error))?;
+    let said = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
+    serde_json::from_str(&said).map_err(|error| CliError::from(error).to_string())
+}
+
+fn agent(status: StatusDoc) -> Agent {
+    let now = clock::wall();
+    let waits = |verdict| Waits::at(verdict, now);
+    let halts = status
+        .locks
+        .iter()
+        .flat_map(|lock| lock.halts().map(|halt| (lock.group.clone(), halt.clone())));
+    Agent {
+        version: status.agent,
+        never_rebooted: status.last_reboot.is_none(),
+        explained: std::iter::once(status.verdict).chain(status.also).map(waits).collect(),
+        halts: halts.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_commands_get_in_as_we_did() {
+        let access = Access {
+            ca_file: Some("/ca".into()),
+            user: Some("alice".to_owned()),
+            password_file: Some("/pw".into()),
+            ..Access::open(&["https://192.0.2.1:2379".to_owned()], Duration::from_secs(1))
+        };
+        assert_eq!(
+            options(&access),
+            " --endpoint https://192.0.2.1:2379 --cacert /ca --user alice --password-file /pw"
+        );
+        assert_eq!(
+            etcdctl(&access),
+            "etcdctl --endpoints=https://192.0.2.1:2379 --cacert=/ca --user=alice"
+        );
+    }
+}

@@ -1,0 +1,155 @@
+//! `hooks`: which of the admin's programs run where, and which cannot.
+
+use std::path::Path;
+
+use lockkeeper_config::{
+    self as config,
+    settings::{Hooks, Settings},
+};
+use lockkeeper_core::{cycle::hook::Point, error::chain};
+use lockkeeper_systemd::scripts::{self, Found};
+use serde::Serialize;
+
+use crate::{
+    error::CliError,
+    output::{print, print_json},
+    render::table,
+};
+
+/// A hook, or what lies where one was meant to be.
+#[derive(Debug, Serialize)]
+pub struct Hook {
+    /// The point; empty where there is none.
+    pub point: String,
+    /// Its name.
+    pub name: String,
+    /// Where it is.
+    pub file: String,
+    /// It is ended after so many seconds.
+    pub timeout_secs: u64,
+    /// Its failures change nothing.
+    pub advisory: bool,
+    /// Why it cannot be run.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Document {
+    schema: u32,
+    hooks: Vec<Hook>,
+}
+
+/// Lists the hooks below `root`; ends with 1 where one cannot be run.
+pub fn hooks(json: bool, root: &Path) -> Result<u8, CliError> {
+    let settings = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?.settings;
+    let hooks = look(root, &settings.hooks);
+    let code = u8::from(hooks.iter().any(|hook| hook.problem.is_some()));
+    if json {
+        print_json(&Document { schema: 1, hooks })?;
+    } else {
+        print(&rendered(&hooks))?;
+    }
+    Ok(code)
+}
+
+fn rendered(hooks: &[Hook]) -> String {
+    if hooks.is_empty() {
+        return "no hooks: each belongs into /etc/lockkeeper/hooks.d/POINT\n".to_owned();
+    }
+    let rows = hooks.iter().map(|hook| {
+        let point = if hook.point.is_empty() { "-" } else { &hook.point };
+        let runs = match &hook.problem {
+            Some(why) => format!("CANNOT RUN: {why}"),
+            None if hook.advisory => "its failures change nothing".to_owned(),
+            None => format!("up to {} s", hook.timeout_secs),
+        };
+        [point, &hook.name, &hook.file, &runs].map(str::to_owned)
+    });
+    table(["POINT", "HOOK", "FILE", "RUNS"], rows)
+}
+
+/// Those that have a say and cannot be run: a sentence each.
+pub(crate) fn unrunnable(root: &Path, settings: Option<&Settings>) -> Vec<String> {
+    let settings = settings.map_or_else(|| Settings::default().hooks, |all| all.hooks.clone());
+    let with_a_say = look(root, &settings).into_iter().filter(|hook| !hook.advisory);
+    with_a_say
+        .filter_map(|Hook { file, problem, .. }| {
+            Some(format!("{file} cannot be run: {}", problem?))
+        })
+        .collect()
+}
+
+fn look(root: &Path, settings: &Hooks) -> Vec<Hook> {
+    let at_points = Point::ALL.into_iter().flat_map(|point| {
+        let word = point.word();
+        let found = scripts::find(root, &scripts::folders(&format!("hooks.d/{word}")));
+        found.into_iter().map(move |Found { name, path, program }| {
+            let full = format!("{word}/{name}");
+            Hook {
+                point: word.to_owned(),
+                file: root.join(path).display().to_string(),
+                timeout_secs: settings.limit(&full).as_secs(),
+                advisory: !point.is_asked() || settings.is_advisory(&full),
+                problem: program.err(),
+                name,
+            }
+        })
+    });
+    // Beside the folders of the points: nothing ever runs there.
+    let beside = scripts::find(root, &scripts::folders("hooks.d")).into_iter();
+    let beside = beside.filter(|found| Point::named(&found.name).is_none()).map(|found| Hook {
+        point: String::new(),
+        name: found.name,
+        file: root.join(found.path).display().to_string(),
+        timeout_secs: 0,
+        advisory: false,
+        problem: Some(format!(
+            "nothing runs here; a hook belongs into the folder of its point: {}",
+            Point::ALL.map(Point::word).join(", ")
+        )),
+    });
+    at_points.chain(beside).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn each_hook_is_named_with_its_point_and_what_cannot_run_says_why() {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, mode) in [
+            ("pre-lock/10-backup", 0o755),
+            ("pre-apply/20-drain", 0o644),
+            ("on-failure/mail", 0o644),
+            ("pre-boot/30-old", 0o755),
+        ] {
+            let path = dir.path().join("etc/lockkeeper/hooks.d").join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, "#!/bin/sh\n").unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let hooks = look(dir.path(), &Settings::default().hooks);
+        let seen: Vec<(&str, &str, bool)> = hooks
+            .iter()
+            .map(|hook| (hook.point.as_str(), hook.name.as_str(), hook.problem.is_some()))
+            .collect();
+        let expected = [
+            ("pre-lock", "10-backup", false),
+            ("pre-apply", "20-drain", true),
+            ("on-failure", "mail", true),
+            ("", "pre-boot", true),
+        ];
+        assert_eq!(seen, expected);
+        let said = unrunnable(dir.path(), None);
+        assert_eq!(
+            said.len(),
+            2,
+            "a message that is not sent keeps nobody from an update: {said:?}"
+        );
+        assert!(said[0].contains("20-drain") && said[0].contains("not exec"), "{said:?}");
+        assert!(said[1].contains("pre-boot cannot be run: nothing runs here"), "{said:?}");
+    }
+}

@@ -1,0 +1,150 @@
+//! `leave`: this machine says goodbye to its fleet.
+//!
+//! Its agent must not run: it would tell the fleet of itself again, or take a slot meanwhile. At a shutdown it
+//! has ended by then, and the bus may be gone, too.
+//!
+//! Root runs this. So only the admin's configuration says where the lock is, and with which secrets it is
+//! reached; what the agent has noted of that is just compared.
+
+use std::{path::Path, time::Duration};
+
+use lockkeeper_api::AGENT_NAME;
+use lockkeeper_config::{
+    self as config,
+    settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings, Strategy},
+};
+use lockkeeper_core::{
+    cycle::{
+        adopt::origin,
+        identity::Origin,
+        state::{FILE, SCHEMA, State},
+    },
+    error::chain,
+    fleet::missed::may_leave,
+    time::BootId,
+};
+use lockkeeper_host::{boot::boot_id, foreground::Signals, node, state_file};
+use lockkeeper_lock::configured;
+use lockkeeper_systemd::{Systemd, jobs::Started};
+use zbus::{fdo::DBusProxy, names::BusName};
+
+use super::reach::control_proxy;
+use crate::{error::CliError, output::print};
+
+const AGENT: &str = "lockkeeperd.service";
+/// The agent ends, or starts, within this.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Leaves the lock that is configured below `root`.
+pub async fn leave(root: &Path) -> Result<u8, CliError> {
+    let settings = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?.settings;
+    let dir = root.join("var/lib/lockkeeper");
+    let used = state_file::read::<LockChoice>(&dir.join(LOCK_FILE), LOCK_SCHEMA);
+    let used = used.map_err(|error| failed(&error))?;
+    if used.is_some_and(|used| !used.is_same_lock(&settings.lock_choice())) {
+        return Err(CliError::Failed(
+            "this machine has a part in another lock than the one that is configured: see what it waits for \
+             with `rebootctl status`, then leave again"
+                .to_owned(),
+        ));
+    }
+    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+        return print("this machine takes turns with nobody\n");
+    }
+    let id = node::id().map_err(|error| failed(&error))?;
+    // An agent that has something to finish goes on with it; the phase may change until it has ended.
+    let state = state_to_leave_in(&dir, &id)?;
+    let bus = match zbus::Connection::system().await {
+        Ok(bus) if runs(&bus).await => bus,
+        Ok(_) | Err(_) => return leave_lock(&settings, &dir, &id).await,
+    };
+    let mut signals = Signals::catch().map_err(|error| failed(&error))?;
+    let stop_and_leave = Box::pin(async {
+        // An agent that is started again must not continue a cycle whose slot was released here.
+        if is_beginning_cycle(state) {
+            control_proxy().await?.cancel().await?;
+        }
+        stop_agent(&bus).await?;
+        if is_beginning_cycle(state_to_leave_in(&dir, &id)?) {
+            return Err(CliError::Failed("a cycle has just begun: leave again".to_owned()));
+        }
+        leave_lock(&settings, &dir, &id).await
+    });
+    let left = tokio::select! {
+        left = stop_and_leave => left,
+        _ = signals.received() => Err(CliError::Failed("interrupted".to_owned())),
+    };
+    // The machine is still in the fleet. Without its agent it would get no updates, and might keep a slot.
+    if left.is_err() {
+        match start_agent(&bus).await {
+            Ok(()) => eprintln!("rebootctl: this machine has not left; {AGENT} runs again"),
+            Err(why) => eprintln!(
+                "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT}`"
+            ),
+        }
+    }
+    left
+}
+
+/// Whether the machine holds a slot for a cycle that can still be cancelled.
+fn is_beginning_cycle(state: Option<State>) -> bool {
+    state.is_some_and(|state| state.phase.called_off().is_some())
+}
+
+/// Withdraws this machine's ticket, slot and record. The agent must not run.
+async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, CliError> {
+    let Some(state) = state_to_leave_in(dir, id)? else {
+        return print("this machine has never had a part in the lock\n");
+    };
+    let (store, groups) = (configured::store(settings, dir), settings.lock_groups());
+    store.leave(&groups, id, &state.nonce).await?;
+    store.release(&groups, id, &state.nonce, settings.lock.settle).await?;
+    store.say_goodbye(id).await?;
+    Ok(0)
+}
+
+/// The state of the agent, if it has one; an error if something is half done there.
+fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
+    let state = state_file::read::<State>(&dir.join(FILE), SCHEMA);
+    let state = state.map_err(|error| failed(&error))?;
+    let fingerprint = node::fingerprint().map_err(|error| failed(&error))?;
+    let boot = BootId(boot_id().map_err(|error| failed(&error))?);
+    // On a clone whose agent has never started, the ticket and the slot in the state are the template's.
+    let state =
+        state.filter(|state| origin(state, &fingerprint, &boot) != Some(Origin::AnotherMachine));
+    match &state {
+        Some(State { phase, .. }) if !may_leave(phase) => Err(CliError::Failed(format!(
+            "this machine keeps its slot: an update or a reboot is half done here ({}). If it is gone for \
+             good, free the slot from another machine: rebootctl unlock {id}",
+            phase.word()
+        ))),
+        _ => Ok(state),
+    }
+}
+
+fn failed(error: &(dyn std::error::Error + 'static)) -> CliError {
+    CliError::Failed(chain(error))
+}
+
+async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
+    Systemd::new(bus.clone()).stop(AGENT).await.map_err(|error| failed(&error))?;
+    let ended = async {
+        while runs(bus).await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let late = |_| CliError::Failed(format!("{AGENT} does not end: stop it, then leave again"));
+    tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(late)
+}
+
+async fn start_agent(bus: &zbus::Connection) -> Result<(), String> {
+    let jobs = Systemd::new(bus.clone()).start(&[AGENT.to_owned()], AGENT_TIMEOUT).await;
+    let mut results = jobs.map_err(|error| chain(&error))?.into_values();
+    results.find(|result| *result != Started::Done).map_or(Ok(()), |result| Err(result.to_string()))
+}
+
+async fn runs(bus: &zbus::Connection) -> bool {
+    let Ok(daemon) = DBusProxy::new(bus).await else { return false };
+    let Ok(name) = BusName::try_from(AGENT_NAME) else { return false };
+    daemon.name_has_owner(name).await.unwrap_or(false)
+}

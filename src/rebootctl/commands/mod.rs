@@ -1,0 +1,92 @@
+//! One function a command.
+
+mod agent;
+mod balancer;
+mod doctor;
+mod fleet;
+mod halt;
+mod healthy;
+mod hooks;
+mod in_turn;
+mod leave;
+mod lock;
+mod migrate;
+mod reach;
+mod rollback;
+mod stale;
+mod unattended;
+
+use std::{io, path::Path};
+
+use lockkeeper_api::agent::AcceptRequest;
+use lockkeeper_host::clock;
+
+use super::{
+    args::{Args, Command},
+    channel, config,
+    error::CliError,
+    image_slots, windows,
+};
+use crate::probe;
+
+/// Runs `args`.
+pub async fn run(args: Args) -> Result<u8, CliError> {
+    match args.command {
+        Command::Status(args) => lock::status(args).await,
+        Command::Explain { json } => agent::explain(json).await,
+        Command::Healthy { wait, this_boot } => healthy::healthy(wait, this_boot).await,
+        Command::Check { json } => agent::check(json).await,
+        Command::Watch => agent::watch().await,
+        Command::Plan { changelog: None, json } => agent::plan(json).await,
+        Command::Plan { changelog: Some(package), json } => agent::changelogs(&package, json).await,
+        Command::Stale { names: true, .. } => stale::names(),
+        Command::Stale { json, .. } => stale::stale(json).await,
+        Command::Workloads { json } => agent::workloads(json).await,
+        Command::Hooks { json, config_root } => hooks::hooks(json, &config_root),
+        Command::Probe { name, config_root } => Ok(probe::run(&config_root, &name).await),
+        Command::Apply => agent::apply().await,
+        Command::Rollback(args) => rollback::rollback(args).await,
+        Command::Reboot { now } => agent::reboot(now).await,
+        Command::Allow { name, json } => agent::allow(&name, json).await,
+        Command::Rehearse { now } => agent::rehearse(now).await,
+        Command::Accept { names, reason, allow, json } => {
+            agent::accept(AcceptRequest { names, why: reason, allow }, json).await
+        }
+        Command::Run { reason, timeout, command } => in_turn::run(&command, reason, timeout).await,
+        Command::Cancel => agent::cancel().await,
+        Command::SendNeedReboot => agent::reboot(false).await,
+        Command::Lock { id, reason, expected, target } => {
+            lock::lock(id, reason, expected, target).await
+        }
+        Command::Unlock { id, reason, target } => lock::unlock(id, reason, target).await,
+        Command::SetMax { max, target } => lock::set_max(max, target).await,
+        Command::Halt { reason, lasts, target } => halt::halt(reason, lasts, target).await,
+        Command::Resume { reason, target } => halt::resume(reason, target).await,
+        Command::Queue { json, target } => lock::queue(json, target).await,
+        Command::History { json, target } => lock::history(json, target).await,
+        Command::Nodes { json, listing, target } => fleet::nodes(json, listing, target).await,
+        Command::Forecast { until, json, target } => fleet::forecast(until, json, target).await,
+        Command::Metrics => fleet::metrics().await,
+        Command::Notify { .. } => fleet::notify_test().await,
+        Command::Leave => leave::leave(Path::new("/")).await,
+        Command::Doctor { json, config_root, apt_config, target } => {
+            doctor::doctor(json, &target, &config_root, apt_config.as_deref()).await
+        }
+        Command::Slots(args) => image_slots::run(&args, &mut io::stdout()).await,
+        Command::Channel(args) => channel::run(args).await,
+        Command::Balancer(args) => balancer::run(&args).await,
+        Command::Migrate { from } => migrate::run(&from).await,
+        Command::Windows(args) => {
+            // Which place in a spread is this node's depends on the release: show the first.
+            let here = windows::Here { root: Path::new("/"), now: clock::wall(), place: 0.0 };
+            Ok(windows::run(&args, here, &mut io::stdout(), &mut io::stderr())?)
+        }
+        Command::Config(args) => {
+            let code = config::run(&args, Path::new("/"), &mut io::stdout(), &mut io::stderr())?;
+            if code == 0 && args.is_about_this_machine() {
+                agent::notes_on_config().await?;
+            }
+            Ok(code)
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! `rebootctl rollback`.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use lockkeeper_api::rollback::RollbackPreview;
+
+use super::reach::control_proxy;
+use crate::{
+    error::CliError,
+    output::{print, print_json},
+    rollback::{RollbackArgs, describe},
+};
+
+pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
+    let control = control_proxy().await?;
+    let preview: RollbackPreview = serde_json::from_str(&control.preview_rollback().await?)?;
+    if args.json {
+        print_json(&preview)?;
+    }
+    let (Some(plan), None) = (&preview.plan, &preview.refused) else {
+        let why = preview.refused.unwrap_or_default();
+        return Err(CliError::Failed(format!("cannot roll back: {why}")));
+    };
+    if !args.json {
+        print(&describe(&preview))?;
+    }
+    if args.dry_run {
+        return Ok(0);
+    }
+    if !args.yes {
+        ask_for_confirmation(args)?;
+    }
+    control.roll_back(plan.as_str(), args.now).await?;
+    if args.json {
+        return Ok(0);
+    }
+    let when =
+        if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
+    print(&format!(
+        "the rollback is requested, and queues for a slot {when}\n\
+         `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n"
+    ))
+}
+
+fn ask_for_confirmation(args: RollbackArgs) -> Result<(), CliError> {
+    if args.json || !io::stdin().is_terminal() {
+        return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
+    }
+    write!(io::stderr(), "Roll back this update? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::Failed("nothing was changed".to_owned())),
+    }
+}

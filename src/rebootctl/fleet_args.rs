@@ -1,0 +1,79 @@
+//! The arguments of `nodes` and `forecast`.
+
+use std::time::Duration;
+
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use lockkeeper_config::duration;
+use lockkeeper_core::{
+    cycle::verdict::Word,
+    fleet::{
+        overview::{NOT_HEARD, UNKNOWN},
+        select::Sort,
+    },
+};
+
+/// Which machines `nodes` lists, and how.
+#[derive(Debug, clap::Args)]
+pub struct Listing {
+    /// Only machines with this verdict: a code from `explain`, "not-heard", or "unknown" for old agents.
+    #[arg(long, value_name = "CODE", value_parser = verdict)]
+    pub verdict: Option<String>,
+    /// Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first).
+    #[arg(long, value_name = "KEY", default_value = "name")]
+    pub sort: Sort,
+    /// Show groups, verdict, staged and kept-back packages, pending reboot and last check.
+    #[arg(long, short)]
+    pub long: bool,
+    /// Print the list again whenever it changes, until interrupted; with --json, one line each time.
+    #[arg(long)]
+    pub watch: bool,
+}
+
+fn verdict(code: &str) -> Result<String, String> {
+    let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
+    match codes.min_by_key(|known| strsim::levenshtein(known, code)).unwrap_or_default() {
+        known if known == code => Ok(code.to_owned()),
+        nearest => Err(format!("no such verdict; did you mean \"{nearest}\"?")),
+    }
+}
+
+/// How far a forecast reaches.
+#[derive(Clone, Copy, Debug)]
+pub enum Until {
+    /// From now.
+    After(Duration),
+    /// An instant.
+    At(Timestamp),
+    /// A local time.
+    Local(DateTime),
+}
+
+impl std::str::FromStr for Until {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let forms = [
+            duration::parse(text).ok().map(Self::After),
+            text.parse().ok().map(Self::At),
+            text.parse().ok().map(Self::Local),
+        ];
+        forms
+            .into_iter()
+            .flatten()
+            .next()
+            .ok_or("write a duration such as \"3d\", or a time such as \"2027-01-08 18:00\"")
+    }
+}
+
+impl Until {
+    /// The instant; `None` if it is past or out of range.
+    #[must_use]
+    pub fn instant(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        let at = match self {
+            Self::After(time) => now.checked_add(time).ok(),
+            Self::At(at) => Some(at),
+            Self::Local(local) => zone.to_ambiguous_timestamp(local).later().ok(),
+        };
+        at.filter(|at| *at >= now)
+    }
+}

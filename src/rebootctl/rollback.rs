@@ -1,0 +1,60 @@
+//! The arguments of `rebootctl rollback`, and its preview as text.
+
+use std::fmt::Write;
+
+use lockkeeper_api::rollback::{Change, RollbackPreview};
+use lockkeeper_core::fleet::text::one_line;
+
+use super::render::table;
+
+/// Arguments of `rollback`.
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct RollbackArgs {
+    /// Only show what would change.
+    #[arg(long, conflicts_with = "yes")]
+    pub dry_run: bool,
+    /// Do not ask for confirmation. Required without a terminal, and with --json.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Do not wait for a maintenance window. Still waits for a slot.
+    #[arg(long)]
+    pub now: bool,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The preview of a rollback that is possible.
+#[must_use]
+pub fn describe(preview: &RollbackPreview) -> String {
+    let row = |Change { name, from, to, .. }: &Change| {
+        let (from, to) = (from.as_deref().unwrap_or("-"), to.as_deref().unwrap_or("(removed)"));
+        [name, from, to].map(str::to_owned)
+    };
+    let mut text =
+        table(["PACKAGE", "INSTALLED", "AFTER ROLLBACK"], preview.packages.iter().map(row));
+    if let (Some(plan), Some(at), Some(until)) = (&preview.plan, preview.confirmed, preview.until) {
+        let _ = writeln!(
+            text,
+            "\nupdate {} of {at:.0} can be rolled back until {until:.0}",
+            plan.short()
+        );
+    }
+    let _ = match preview.reboot_expected.join(", ") {
+        none if none.is_empty() => writeln!(text, "no reboot is expected"),
+        names => writeln!(text, "a reboot is to be expected because of {names}"),
+    };
+    if !preview.staying.is_empty() {
+        let names = preview.staying.join(", ");
+        let _ =
+            writeln!(text, "the running kernel stays installed, and may be booted again: {names}");
+    }
+    if !preview.changed_since.is_empty() {
+        text.push_str("these files were changed after the update, and stay as they are:\n");
+    }
+    for path in &preview.changed_since {
+        let _ = writeln!(text, "  {}", one_line(path));
+    }
+    text
+}

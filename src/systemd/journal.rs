@@ -1,0 +1,147 @@
+//! What systemd has written in the journal about units: which were started, were stopped because somebody asked
+//! for it, have ended well, or have failed. A unit that has ended may be unloaded, and says nothing itself.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    error::chain,
+    workloads::ends::{Event, Note},
+};
+use lockkeeper_host::command::Command;
+use serde::Deserialize;
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::{Systemd, SystemdError, failed};
+
+/// Reading takes this long at most.
+const READING: Duration = Duration::from_secs(20);
+
+/// systemd's own numbers for its messages (`journalctl --catalog`).
+const STARTED: &str = "39f53479d3a045ac8e11786248231fbf";
+const STOPPED: &str = "9d1aaa27d60140bd96365438aad20286";
+const DONE: &str = "7ad2d189f7e94e70a38c781354912448";
+const FAILED: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+
+/// One entry, as far as it matters here.
+#[derive(Deserialize)]
+struct Entry {
+    #[serde(rename = "__REALTIME_TIMESTAMP")]
+    at: String,
+    #[serde(rename = "MESSAGE_ID")]
+    message: String,
+    #[serde(rename = "JOB_TYPE")]
+    job: Option<String>,
+    #[serde(rename = "UNIT", alias = "USER_UNIT")]
+    unit: String,
+}
+
+impl Systemd {
+    /// What has become of these units in a boot of the kernel (its id; none: this one), the oldest first. A
+    /// journal that cannot be read tells nothing.
+    pub async fn notes(&self, boot: Option<&str>, units: &[String]) -> Vec<Note> {
+        if units.is_empty() {
+            return Vec::new();
+        }
+        // Only the service manager's own word counts.
+        let (manager, field) = match self.runtime() {
+            None => ("_PID=1", "UNIT"),
+            Some(_) => ("_SYSTEMD_USER_UNIT=init.scope", "USER_UNIT"),
+        };
+        let boot = boot.map_or_else(
+            || "--boot".to_owned(),
+            |id| format!("--boot={}", id.split('+').next().unwrap_or(id).replace('-', "")),
+        );
+        let messages = [STARTED, STOPPED, DONE, FAILED].map(|id| format!("MESSAGE_ID={id}"));
+        let command = Command::new("journalctl")
+            .args(["--quiet", "--no-pager", "--output=json"])
+            .arg(format!("--output-fields=MESSAGE_ID,JOB_TYPE,{field}"))
+            .args([&boot, manager])
+            .args(messages)
+            .args(units.iter().map(|unit| format!("{field}={unit}")));
+        match timeout(READING, command.output()).await {
+            Ok(Ok(text)) => text.lines().filter_map(note).collect(),
+            Ok(Err(error)) => {
+                debug!("the journal says nothing of units: {}", chain(&error));
+                Vec::new()
+            }
+            Err(_) => {
+                debug!("the journal did not answer within {} s", READING.as_secs());
+                Vec::new()
+            }
+        }
+    }
+}
+
+impl Systemd {
+    /// The last lines that a unit of the system has printed since its latest start. `None` if they cannot be read.
+    pub async fn output_since_start(&self, name: &str, lines: usize) -> Option<String> {
+        let path = self.manager().await.ok()?.load_unit(name).await.ok()?;
+        // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
+        // while the unit waits for its restart.
+        let micros: u64 = self.look(name, path).await.ok()?.get("ConditionTimestamp");
+        let command = Command::new("journalctl")
+            .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
+            .arg(format!("--lines={lines}"))
+            .arg(format!("--since=@{}.{:06}", micros / 1_000_000, micros % 1_000_000))
+            .arg(format!("_SYSTEMD_UNIT={name}"));
+        // With `--since` but without `--reverse`, some versions print the first lines instead of the last.
+        let newest_first = timeout(READING, command.output()).await.ok()?.ok()?;
+        Some(newest_first.lines().rev().collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Whether `name`, which was stopped then, is bound to a unit that has failed or was started again since.
+    pub async fn was_stopped_with_another(
+        &self,
+        name: &str,
+        at: Timestamp,
+    ) -> Result<bool, SystemdError> {
+        let path = self.manager().await?.load_unit(name).await;
+        let path = path.map_err(failed(format!("LoadUnit {name}")))?;
+        let look = self.look(name, path).await?;
+        for property in ["BindsTo", "Requires", "Requisite", "PartOf", "StopPropagatedFrom"] {
+            for other in look.get::<Vec<String>>(property) {
+                let other = self.unit(&other).await?;
+                let again = other.active == "active" && other.since.is_some_and(|since| since > at);
+                if again || other.failing() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn note(line: &str) -> Option<Note> {
+    let Entry { at, message, job, unit } = serde_json::from_str(line).ok()?;
+    let event = match (message.as_str(), job.as_deref()) {
+        (STARTED, _) => Event::Started,
+        // What is restarted is stopped, too.
+        (STOPPED, Some("stop")) => Event::Stopped,
+        (DONE, _) => Event::Done,
+        (FAILED, _) => Event::Failed,
+        _ => return None,
+    };
+    let at = Timestamp::from_microsecond(at.parse().ok()?).ok()?;
+    Some(Note { name: unit, at, event })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_to_stop_is_told_from_a_restart() {
+        let line = |job: &str| {
+            format!(
+                r#"{{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1766415180123456","MESSAGE_ID":"{STOPPED}","JOB_TYPE":"{job}","UNIT":"web.service"}}"#
+            )
+        };
+        let stopped = note(&line("stop")).unwrap();
+        assert_eq!((stopped.name.as_str(), stopped.event), ("web.service", Event::Stopped));
+        assert_eq!(stopped.at.as_microsecond(), 1_766_415_180_123_456);
+        assert_eq!(note(&line("restart")), None);
+        assert_eq!(note("-- No entries --"), None);
+    }
+}
