@@ -242,7 +242,7 @@ pub fn set_result(
 ) -> Result<(), PackageError> {
     let path = file(layout, id, way.result());
     write(&path, outcome)?;
-    state_file::give_way(&path);
+    let _ = state_file::give_way(&path);
     Ok(())
 }
 
