@@ -26,7 +26,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::layout::Layout;
 use lockkeeper_images::storage::Place;
-use lockkeeper_lock::{NodeRecord, SlotStore, local::LocalStore, parse_slots};
+use lockkeeper_lock::{NodeRecord, SlotStore, parse_slots};
 use lockkeeper_packages::plans::{self, Way};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -184,7 +184,9 @@ async fn a_hub_still_knows_who_holds_a_slot() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("slots.redb");
         fs::copy(release.join("hub/slots.redb"), &file).unwrap();
-        let store = SlotStore::Local(LocalStore::database(&file, Duration::from_secs(60)).unwrap());
+        let store = SlotStore::Local(
+            lockkeeper_hub::database::open(&file, Duration::from_secs(60)).unwrap(),
+        );
         let groups = store.groups().await.unwrap();
         assert_eq!(groups, ["web"]);
         let views = store.view(&groups).await.unwrap();

@@ -11,10 +11,9 @@ use lockkeeper_config::{
 use lockkeeper_core::error::chain;
 use lockkeeper_host::{accounts::Credentials, node};
 use lockkeeper_hub::{
-    Handler, Limits, Rules, Secrets, Server, Viewer, store,
+    Handler, Limits, Rules, Secrets, Server, Viewer, database, store,
     watch::{courier, start},
 };
-use lockkeeper_lock::local::LocalStore;
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
 use sd_notify::NotifyState;
@@ -142,7 +141,7 @@ async fn explained<T>(hub: &Hub, opening: impl Future<Output = T>) -> T {
     let (path, usual) = (hub.embedded_path.clone(), Arc::new(panic::take_hook()));
     let then = Arc::clone(&usual);
     panic::set_hook(Box::new(move |what| {
-        error!("{}", LocalStore::damaged(&path));
+        error!("{}", database::damaged(&path));
         then(what);
     }));
     let opened = opening.await;

@@ -9,6 +9,7 @@
 //! may serve one etcd, and agents wait in the same queue.
 
 mod answer;
+pub mod database;
 mod group;
 mod handler;
 mod http;
@@ -32,7 +33,6 @@ use lockkeeper_core::lock::change::{AdminOp, Change};
 use lockkeeper_lock::{
     SlotStore, StoreError,
     etcd::{Access, EtcdStore},
-    local::LocalStore,
 };
 use tracing::info;
 
@@ -45,7 +45,7 @@ pub async fn store(hub: &Hub) -> Result<SlotStore, StoreError> {
         Store::Etcd => SlotStore::Etcd(EtcdStore::new(&Access::from(&hub.etcd), &hub.etcd.prefix)),
         Store::Embedded => {
             let first = Rules::of(hub).first_ttl();
-            SlotStore::Local(LocalStore::database(&hub.embedded_path, first)?)
+            SlotStore::Local(database::open(&hub.embedded_path, first)?)
         }
     };
     if hub.store == Store::Embedded {

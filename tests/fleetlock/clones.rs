@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper_core::lock::semaphore::{Holder, Refusal};
-use lockkeeper_lock::{SlotStore, StoreError, local::LocalStore};
+use lockkeeper_lock::{SlotStore, StoreError};
 
 use crate::{
     claims,
@@ -59,7 +59,8 @@ async fn never_together(behind: SlotStore) {
 #[tokio::test]
 async fn clones_never_hold_the_slot_of_their_id_together_over_a_database() {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     never_together(SlotStore::Local(database)).await;
 }
 
@@ -72,7 +73,8 @@ async fn clones_never_hold_the_slot_of_their_id_together_over_etcd() {
 #[tokio::test]
 async fn a_client_that_does_not_say_which_installation_it_is_is_known_by_its_id_as_ever() {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     let url = serve(SlotStore::Local(database), RULES).await;
     let agent = client(&url);
     // An agent that was updated while it held the slot.

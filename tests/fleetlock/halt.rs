@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{
     change::{AdminOp, Change},
     semaphore::{Halt, SlotsView},
 };
-use lockkeeper_lock::{SlotStore, StoreError, fleetlock::FleetLockStore, local::LocalStore};
+use lockkeeper_lock::{SlotStore, StoreError, fleetlock::FleetLockStore};
 use tempfile::TempDir;
 
 use crate::{
@@ -49,7 +49,8 @@ async fn seen(agent: &SlotStore) -> SlotsView {
 
 fn database() -> (TempDir, SlotStore) {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     (dir, SlotStore::Local(database))
 }
 

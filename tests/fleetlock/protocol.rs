@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{
     semaphore::{Halt, Holder},
 };
 use lockkeeper_hub::{Limits, Rules};
-use lockkeeper_lock::{SlotStore, local::LocalStore};
+use lockkeeper_lock::SlotStore;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -22,7 +22,8 @@ use crate::{
 /// A hub over a database; what is behind it; its URL.
 async fn hub() -> (TempDir, SlotStore, String) {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     let store = SlotStore::Local(database);
     let url = serve(store.clone(), RULES).await;
     (dir, store, url)
@@ -114,7 +115,8 @@ async fn who_asked_once_and_is_gone_until_tomorrow_does_not_keep_a_free_slot_fro
     let (day, second) = (Duration::from_secs(24 * 3600), Duration::from_secs(1));
     let rules = Rules { ticket_ttl: day, ask_again: second, ..RULES };
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), rules.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), rules.ticket_ttl).unwrap();
     let url = serve(SlotStore::Local(database), rules).await;
     assert_eq!(lock(&url, "m0", "g").await.status, 200);
     for nightly in ["m1", "m2"] {

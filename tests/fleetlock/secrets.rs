@@ -10,7 +10,6 @@ use lockkeeper_hub::{Limits, Secrets};
 use lockkeeper_lock::{
     SlotStore, StoreError,
     fleetlock::{FleetLockStore, Server},
-    local::LocalStore,
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -58,7 +57,8 @@ impl Safe {
 
     async fn hub(&self, hub: Hub) -> String {
         let path = self.0.path().join("s.redb");
-        let store = SlotStore::Local(LocalStore::database(&path, RULES.ticket_ttl).unwrap());
+        let store =
+            SlotStore::Local(lockkeeper_hub::database::open(&path, RULES.ticket_ttl).unwrap());
         serve_as(store, RULES, &hub, Limits::default()).await
     }
 }

@@ -219,7 +219,8 @@ async fn a_server_that_looks_for_machines_by_zincatis_id_finds_ours_by_it() {
 #[tokio::test]
 async fn our_hub_knows_a_machine_by_the_id_that_agents_have_and_takes_back_either() {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     let url = serve(SlotStore::Local(database), RULES).await;
     let store = FleetLockStore::new(&reach(&url)).known_elsewhere_as("zincatis".to_owned());
     let store = SlotStore::FleetLock(store);

@@ -12,7 +12,6 @@ use lockkeeper_core::lock::change::{AdminOp, Change};
 use lockkeeper_lock::{
     SlotStore,
     etcd::{Access, EtcdStore},
-    local::LocalStore,
 };
 use tokio::task::JoinSet;
 
@@ -89,7 +88,8 @@ async fn a_hundred_clients_of_two_hubs_over_etcd_get_proper_answers_and_never_to
 #[tokio::test]
 async fn a_hundred_clients_of_a_hub_over_a_database_get_proper_answers() {
     let dir = tempfile::tempdir().unwrap();
-    let database = LocalStore::database(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     let store = SlotStore::Local(database);
     let url = serve(store.clone(), RULES).await;
     storm(&store, &[url]).await;
@@ -140,12 +140,12 @@ async fn a_hundred_no_op_unlocks_at_once_are_all_fine_and_write_nothing() {
 async fn a_restarted_hub_knows_slots_and_queue_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.redb");
-    let store = SlotStore::Local(LocalStore::database(&path, RULES.ticket_ttl).unwrap());
+    let store = SlotStore::Local(lockkeeper_hub::database::open(&path, RULES.ticket_ttl).unwrap());
     for (id, status) in [("a", 200), ("b", 423), ("c", 423)] {
         assert_eq!(poll(&store, id).await, status);
     }
     drop(store);
-    let store = SlotStore::Local(LocalStore::database(&path, RULES.ticket_ttl).unwrap());
+    let store = SlotStore::Local(lockkeeper_hub::database::open(&path, RULES.ticket_ttl).unwrap());
     let view = store.view(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     let waiting: Vec<_> = view.queue.iter().map(|ticket| ticket.node.as_str()).collect();
     assert_eq!(waiting, ["b", "c"]);

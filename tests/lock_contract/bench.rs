@@ -153,7 +153,8 @@ impl Bench {
 
     pub fn database() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let store = LocalStore::database(&dir.path().join("slots.redb"), TICKET_LEASE).unwrap();
+        let store =
+            lockkeeper_hub::database::open(&dir.path().join("slots.redb"), TICKET_LEASE).unwrap();
         Self::Database(dir, store)
     }
 

@@ -26,30 +26,31 @@ use crate::{
 /// Entries of a group's history that are kept, the youngest.
 const KEPT: usize = 500;
 
-/// What the file says.
+/// Everything that a local store keeps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Content {
+pub struct Content {
     /// As [`Slots::schema`].
-    pub(super) schema: u32,
+    pub schema: u32,
     /// By name.
-    pub(super) groups: BTreeMap<String, Group>,
+    pub groups: BTreeMap<String, Group>,
     /// The token given last.
-    pub(super) last_token: Token,
+    pub last_token: Token,
     /// What nodes told about themselves.
-    pub(super) nodes: BTreeMap<String, NodeRecord>,
+    pub nodes: BTreeMap<String, NodeRecord>,
     /// Those who poll, each with the group it waits for, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) pollers: Vec<(String, Ticket)>,
+    pub pollers: Vec<(String, Ticket)>,
 }
 
 /// One group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Group {
-    pub(super) slots: Slots,
+pub struct Group {
+    /// The semaphore.
+    pub slots: Slots,
     /// The tokens of those who hold a slot.
-    pub(super) tokens: BTreeMap<String, Token>,
+    pub tokens: BTreeMap<String, Token>,
     /// What happened, the oldest first.
-    pub(super) history: Vec<Entry>,
+    pub history: Vec<Entry>,
 }
 
 impl Default for Content {
@@ -65,6 +66,11 @@ impl Default for Content {
 }
 
 impl Content {
+    /// Parses the JSON stored at `place`. Refuses a newer schema.
+    pub fn parse(bytes: &[u8], place: &str) -> Result<Self, StoreError> {
+        parse(bytes, place)
+    }
+
     /// The semaphore of a group.
     pub(super) fn slots(&self, group: &str) -> Slots {
         self.groups.get(group).map(|group| group.slots.clone()).unwrap_or_default()

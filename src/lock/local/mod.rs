@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -28,10 +28,12 @@ use tokio::{
 
 use self::{
     clients::Clients,
-    database::Database,
-    file::Content,
     queue::{Alive, Queue},
     storage::Storage,
+};
+pub use self::{
+    file::{Content, Group},
+    storage::{Database, Edit},
 };
 use super::{
     error::StoreError,
@@ -40,7 +42,6 @@ use super::{
 };
 
 mod clients;
-mod database;
 mod file;
 mod queue;
 mod storage;
@@ -86,32 +87,24 @@ impl LocalStore {
         Self::on(Storage::File(path.into()), Queue::default())
     }
 
-    /// A store in the embedded database `path`, made if need be, which no other process may open
-    /// meanwhile. Those who polled before a restart keep their places, if they ask again within
-    /// `ttl`.
-    ///
-    /// # Errors
-    /// `Unusable` when the database cannot be opened, or holds what cannot be understood.
-    pub fn database(path: &Path, ttl: Duration) -> Result<Self, StoreError> {
-        let database = Database::open(path)?;
+    /// A store in `database`, with the records of its clients at `clients`. Clients that were polling
+    /// before a restart keep their places if they poll again within `ttl`.
+    pub fn with_database(
+        database: Arc<dyn Database>,
+        clients: PathBuf,
+        ttl: Duration,
+    ) -> Result<Self, StoreError> {
         let (mut queue, until) = (Queue::default(), Instant::now() + ttl);
         for (group, ticket) in &database.content()?.pollers {
             queue.join_until(group, ticket.clone(), until)?;
         }
-        let clients = Some(Arc::new(Clients::open(path.with_extension("machines"))));
+        let clients = Some(Arc::new(Clients::open(clients)));
         Ok(Self { clients, ..Self::on(Storage::Database(database), queue) })
     }
 
     /// The records of a hub's clients; one machine's file has none.
     pub(super) fn clients(&self) -> Option<&Clients> {
         self.clients.as_deref()
-    }
-
-    /// What to say of the embedded database `path` when it is damaged. redb ends the program at some
-    /// damage, so whoever opens it says this then.
-    #[must_use]
-    pub fn damaged(path: &Path) -> String {
-        database::damaged(path)
     }
 
     /// Whether changes can be kept, as far as is known: where the last one could not, it is tried.

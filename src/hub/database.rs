@@ -6,17 +6,19 @@ use std::{
     io::{self, Read as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use lockkeeper_core::fleet::record::NodeRecord;
+use lockkeeper_lock::{
+    StoreError,
+    local::{Content, Database, Edit, Group, LocalStore},
+};
 use redb::{
     ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
     backends::InMemoryBackend,
 };
 use serde::Serialize;
-
-use super::file::{Content, Group};
-use crate::{error::StoreError, stored::parse};
 
 /// Groups by name, as JSON.
 const GROUPS: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
@@ -25,12 +27,18 @@ const NODES: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
 /// The rest: [`Content`] without groups and nodes, as JSON.
 const REST: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 
-/// An open database, and what it holds. Clones are the same.
-#[derive(Clone, Debug)]
-pub(super) struct Database(Arc<Open>);
+/// Opens or creates the database `path` as a store. No other process may have it open. Clients that were
+/// polling before a restart keep their places if they poll again within `ttl`.
+///
+/// # Errors
+/// `Unusable` when the database cannot be opened or parsed.
+pub fn open(path: &Path, ttl: Duration) -> Result<LocalStore, StoreError> {
+    LocalStore::with_database(Arc::new(Embedded::open(path)?), path.with_extension("machines"), ttl)
+}
 
+/// An open database, and what it holds.
 #[derive(Debug)]
-struct Open {
+struct Embedded {
     path: PathBuf,
     inside: Mutex<Inside>,
 }
@@ -46,47 +54,22 @@ struct Inside {
     failed: bool,
 }
 
-impl Database {
-    /// Opens the database `path`, or makes it. No other process may have it open.
-    ///
-    /// # Errors
-    /// `Unusable` when it cannot be opened or understood.
-    pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
-        let (redb, content) = open(path)?;
-        let inside = Inside { redb: Some(redb), content: Arc::new(content), failed: false };
-        Ok(Self(Arc::new(Open { path: path.to_owned(), inside: Mutex::new(inside) })))
-    }
-
-    /// What it holds now.
-    ///
-    /// # Errors
-    /// `Unreachable` when that is not known since a write failed.
-    pub(super) fn content(&self) -> Result<Arc<Content>, StoreError> {
+impl Database for Embedded {
+    fn content(&self) -> Result<Arc<Content>, StoreError> {
         Ok(Arc::clone(&self.inside()?.content))
     }
 
-    /// See [`super::storage::Storage::change`].
-    ///
-    /// # Errors
-    /// What `edit` says, and `Unreachable` when it cannot be written.
-    pub(super) fn change<T>(
-        &self,
-        edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
+    fn change(&self, edit: Edit<'_>) -> Result<(), StoreError> {
         let mut inside = self.inside()?;
         let mut next = Content::clone(&inside.content);
-        let answer = edit(&mut next)?;
+        edit(&mut next)?;
         if next != *inside.content {
             self.replace(&mut inside, next)?;
         }
-        Ok(answer)
+        Ok(())
     }
 
-    /// Whether it can be written, as far as is known: where the last write failed, another is tried.
-    ///
-    /// # Errors
-    /// Why it cannot.
-    pub(super) fn writable(&self) -> Result<(), StoreError> {
+    fn writable(&self) -> Result<(), StoreError> {
         let mut inside = self.inside()?;
         if inside.failed {
             let same = Content::clone(&inside.content);
@@ -94,12 +77,20 @@ impl Database {
         }
         Ok(())
     }
+}
+
+impl Embedded {
+    fn open(path: &Path) -> Result<Self, StoreError> {
+        let (redb, content) = load(path)?;
+        let inside = Inside { redb: Some(redb), content: Arc::new(content), failed: false };
+        Ok(Self { path: path.to_owned(), inside: Mutex::new(inside) })
+    }
 
     /// What is inside, reopened if need be.
     fn inside(&self) -> Result<MutexGuard<'_, Inside>, StoreError> {
-        let mut inside = self.0.inside.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inside = self.inside.lock().unwrap_or_else(PoisonError::into_inner);
         if inside.redb.is_none() {
-            let opened = open(&self.0.path);
+            let opened = load(&self.path);
             // It was good: there may be room again later.
             let (redb, content) =
                 opened.map_err(|error| StoreError::Unreachable { what: error.to_string() })?;
@@ -116,7 +107,7 @@ impl Database {
         inside.failed = written.is_err();
         if let Err(error) = written {
             inside.redb = None;
-            let what = format!("cannot write {}: {error}", self.0.path.display());
+            let what = format!("cannot write {}: {error}", self.path.display());
             return Err(StoreError::Unreachable { what });
         }
         inside.content = Arc::new(next);
@@ -125,7 +116,7 @@ impl Database {
 }
 
 /// Opens a database, and reads what it holds.
-fn open(path: &Path) -> Result<(redb::Database, Content), StoreError> {
+fn load(path: &Path) -> Result<(redb::Database, Content), StoreError> {
     let place = path.display().to_string();
     let unusable = |error: redb::Error| {
         let what = if is_damage(&error) {
@@ -188,8 +179,9 @@ fn is_damage(error: &redb::Error) -> bool {
     }
 }
 
-/// What to say of a database that is damaged.
-pub(super) fn damaged(path: &Path) -> String {
+/// The message for a damaged database. redb panics at some damage, so the hub's panic hook prints it too.
+#[must_use]
+pub fn damaged(path: &Path) -> String {
     format!(
         "cannot open {0}: it is damaged. Put back a copy of it; or see that no machine is down for \
          an update, and move it away: a new one is made, in which nobody has a slot",
@@ -255,7 +247,7 @@ fn stored(redb: &redb::Database) -> Result<Stored, redb::Error> {
 impl Stored {
     fn into_content(self, place: &str) -> Result<Content, StoreError> {
         let mut content = match &self.rest {
-            Some(rest) => parse(rest, place)?,
+            Some(rest) => Content::parse(rest, place)?,
             None => Content::default(),
         };
         let bad = |error: serde_json::Error| StoreError::Unusable {
@@ -284,12 +276,12 @@ mod tests {
     fn what_is_changed_is_there_when_it_is_opened_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.redb");
-        let database = Database::open(&path).unwrap();
+        let database = Embedded::open(&path).unwrap();
         let before = std::fs::metadata(&path).unwrap().modified().unwrap();
-        database.change(|_| Ok(())).unwrap();
+        database.change(&mut |_| Ok(())).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().modified().unwrap(), before, "no write");
         database
-            .change(|content| {
+            .change(&mut |content| {
                 content.last_token = 7;
                 content.groups.entry("g".to_owned()).or_default().slots.max = 3;
                 Ok(())
@@ -297,7 +289,7 @@ mod tests {
             .unwrap();
         let kept = database.content().unwrap();
         drop(database);
-        assert_eq!(Database::open(&path).unwrap().content().unwrap(), kept);
+        assert_eq!(Embedded::open(&path).unwrap().content().unwrap(), kept);
         assert_eq!((kept.last_token, kept.groups["g"].slots.max), (7, 3));
     }
 
@@ -305,14 +297,14 @@ mod tests {
     fn a_refused_change_changes_nothing_and_a_second_process_is_kept_out() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.redb");
-        let database = Database::open(&path).unwrap();
-        let refused = database.change(|content| -> Result<(), _> {
+        let database = Embedded::open(&path).unwrap();
+        let refused = database.change(&mut |content| {
             content.last_token = 7;
             Err(StoreError::Unusable { what: "no".to_owned() })
         });
         assert!(refused.is_err());
         assert_eq!(database.content().unwrap().last_token, 0);
-        let error = Database::open(&path).unwrap_err();
+        let error = Embedded::open(&path).unwrap_err();
         assert!(
             error.to_string().starts_with(&format!("cannot open {}", path.display())),
             "{error}"
@@ -328,10 +320,10 @@ mod tests {
         write.open_table(REST).unwrap().insert((), &br#"{"schema":9}"#[..]).unwrap();
         write.commit().unwrap();
         drop(redb);
-        let error = Database::open(&path).unwrap_err();
+        let error = Embedded::open(&path).unwrap_err();
         assert!(error.to_string().contains("written by a newer lockkeeper"), "{error}");
         std::fs::write(&path, "not a database").unwrap();
-        let error = Database::open(&path).unwrap_err();
+        let error = Embedded::open(&path).unwrap_err();
         assert!(matches!(error, StoreError::Unusable { .. }));
         assert!(error.to_string().starts_with(&damaged(&path)), "{error}");
     }
