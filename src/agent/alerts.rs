@@ -59,13 +59,13 @@ pub async fn firing(alerts: &Alerts) -> Evidence {
 async fn ask(alerts: &Alerts) -> Result<Vec<u8>, String> {
     let peer = Peer { ca_file: alerts.ca_file.as_deref(), identity: None, timeout: TIMEOUT };
     let url = format!("{}/api/v1/alerts", alerts.url.trim_end_matches('/'));
-    let mut request = http::client(&peer)?.get(url);
+    let mut request = http::client(&peer).map_err(|error| error.to_string())?.get(url);
     if let Some(path) = &alerts.token_file {
-        request = request.bearer_auth(http::token(path)?);
+        request = request.bearer_auth(http::token(path).map_err(|error| error.to_string())?);
     }
     let answer = request.send().await.map_err(|error| http::cause(&error))?;
     let status = answer.status();
-    let body = http::body(answer, LONGEST).await?;
+    let body = http::body(answer, LONGEST).await.map_err(|error| error.to_string())?;
     if status.is_success() || says_why(&body) {
         Ok(body)
     } else {

@@ -74,7 +74,7 @@ pub fn missing(layout: &Layout) -> Option<String> {
         return Some("kexec-tools is not installed".to_owned());
     }
     if let Err(why) = trust::trusted(layout.root(), Path::new(PROGRAM)) {
-        return Some(why);
+        return Some(why.to_string());
     }
     match (number(SWITCH), number(LOADED), number(LOADER_TYPE)) {
         (Some(0), Some(_), Some(_)) => {}
@@ -153,7 +153,7 @@ async fn run(bus: &Connection, layout: &Layout, arguments: &[&str]) -> Result<()
     let order = Order {
         unit: UNIT,
         description: "lockkeeper: the next kernel",
-        program: &program.map_err(KexecError::Program)?,
+        program: &program.map_err(|why| KexecError::Program(why.to_string()))?,
         arguments,
         environment: &[],
         input: &[],

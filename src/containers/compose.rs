@@ -152,7 +152,7 @@ fn check(root: &Path, of: &Service) -> Result<(), String> {
     // Also a link that leads nowhere.
     let variables = variables.symlink_metadata().is_ok().then_some(&variables);
     for file in of.files.iter().chain(variables) {
-        trusted_file(root, file)?;
+        trusted_file(root, file).map_err(|why| why.to_string())?;
     }
     match of.files.iter().find(|file| !fs::read_to_string(file).is_ok_and(|text| is_whole(&text))) {
         Some(file) => Err(format!(
@@ -183,11 +183,13 @@ fn program() -> Result<Program, String> {
     let root = Path::new("/");
     let found = |paths: &'static [&str]| paths.iter().map(Path::new).find(|path| path.exists());
     if let Some(plugin) = found(&PLUGINS) {
-        trusted(root, plugin)?;
-        return trusted(root, Path::new(DOCKER)).map(Program::Plugin);
+        trusted(root, plugin).map_err(|why| why.to_string())?;
+        return trusted(root, Path::new(DOCKER))
+            .map(Program::Plugin)
+            .map_err(|why| why.to_string());
     }
     match found(&ALONE) {
-        Some(alone) => trusted(root, alone).map(Program::Alone),
+        Some(alone) => trusted(root, alone).map(Program::Alone).map_err(|why| why.to_string()),
         None => Err("there is no Compose here".to_owned()),
     }
 }

@@ -36,7 +36,11 @@ pub struct Asking<'a> {
 /// Why there is no answer, or none that can be used.
 pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<Paced, String> {
     let said = |error: reqwest::Error| format!("{url}: {}", http::cause(&error));
-    let client = http::builder(ca_file)?.timeout(PATIENCE).build().map_err(said)?;
+    let client = http::builder(ca_file)
+        .map_err(|error| error.to_string())?
+        .timeout(PATIENCE)
+        .build()
+        .map_err(said)?;
     let mut address = url.clone();
     {
         let mut pairs = address.query_pairs_mut();

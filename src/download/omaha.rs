@@ -231,13 +231,13 @@ impl Client {
 async fn post(server: &Server, request: &Request<'_>) -> Result<Vec<u8>, String> {
     let said = |error: reqwest::Error| http::cause(&error);
     let patience = if request.about == About::Events { HEARING } else { PATIENCE };
-    let builder = http::builder(server.ca_file.as_deref())?;
+    let builder = http::builder(server.ca_file.as_deref()).map_err(|error| error.to_string())?;
     let client =
         builder.redirect(redirect::Policy::none()).timeout(patience).build().map_err(said)?;
     let post = client.post(server.url.clone()).header(header::CONTENT_TYPE, "text/xml");
     let answer = post.body(request.to_xml()).send().await.map_err(said)?;
     match answer.status() {
-        StatusCode::OK => http::body(answer, LONGEST).await,
+        StatusCode::OK => http::body(answer, LONGEST).await.map_err(|error| error.to_string()),
         other => Err(other.to_string()),
     }
 }

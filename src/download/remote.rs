@@ -98,7 +98,8 @@ impl Remote {
             return Err("it has no address".to_owned());
         }
         let connect = manners.silence;
-        let builder = http::builder(ca_file)?
+        let builder = http::builder(ca_file)
+            .map_err(|error| error.to_string())?
             .connect_timeout(connect)
             .redirect(redirect::Policy::custom(follow));
         let client = builder.build().map_err(|error| http::cause(&error))?;

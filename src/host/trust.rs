@@ -4,6 +4,7 @@ use std::{
     collections::VecDeque,
     ffi::OsString,
     fs::{self, Metadata},
+    io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Component, Path, PathBuf},
 };
@@ -13,12 +14,30 @@ const MOST_LINKS: u32 = 40;
 /// Others may write.
 const WRITABLE: u32 = 0o022;
 
+/// Why root must not run or rely on a file. Each path is the one at fault, which may be a parent directory.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Untrusted {
+    #[error("{} is not executable", .0.display())]
+    NotExecutable(PathBuf),
+    #[error("{} is not a file", .0.display())]
+    NotAFile(PathBuf),
+    #[error("{} leads through too many links", .0.display())]
+    TooManyLinks(PathBuf),
+    #[error("{} cannot be looked at: {source}", path.display())]
+    Inspect { path: PathBuf, source: io::Error },
+    #[error("{} belongs to user {owner}, not to root", path.display())]
+    Owner { path: PathBuf, owner: u32 },
+    #[error("{path} can be written by others (chmod go-w {path})", path = .0.display())]
+    Writable(PathBuf),
+}
+
 /// The program that `path`, below `root`, leads to, if it can be executed and nobody else has a say in
 /// what is executed, as with [`trusted_file`]. Otherwise: why not.
-pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, String> {
+pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let program = trusted_file(root, path)?;
     if look(&program)?.permissions().mode() & 0o111 == 0 {
-        return Err(format!("{} is not executable", program.display()));
+        return Err(Untrusted::NotExecutable(program));
     }
     Ok(program)
 }
@@ -26,13 +45,13 @@ pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, String> {
 /// The file that `path`, below `root`, leads to, if nobody else can change it or put another in its
 /// place: the file, each folder on the way to it and each link belong to root (or to who we are), and are
 /// not writable for others. Otherwise: why not.
-pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, String> {
+pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let file = walk(root, path)?;
-    if look(&file)?.is_file() { Ok(file) } else { Err(format!("{} is not a file", file.display())) }
+    if look(&file)?.is_file() { Ok(file) } else { Err(Untrusted::NotAFile(file)) }
 }
 
 /// Follows `path`, looking at everything on the way. The answer has no link in it.
-fn walk(root: &Path, path: &Path) -> Result<PathBuf, String> {
+fn walk(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let (mut at, mut links) = (root.to_owned(), 0);
     check(&at, &look(&at)?)?;
     let mut rest: VecDeque<OsString> = parts(path).collect();
@@ -52,9 +71,9 @@ fn walk(root: &Path, path: &Path) -> Result<PathBuf, String> {
         }
         links += 1;
         if links > MOST_LINKS {
-            return Err(format!("{} leads through too many links", path.display()));
+            return Err(Untrusted::TooManyLinks(path.into()));
         }
-        let target = fs::read_link(&next).map_err(|error| unseen(&next, &error))?;
+        let target = fs::read_link(&next).map_err(|error| unseen(&next, error))?;
         if target.is_absolute() {
             root.clone_into(&mut at);
         }
@@ -73,22 +92,22 @@ fn parts(path: &Path) -> impl Iterator<Item = OsString> + '_ {
     })
 }
 
-fn look(path: &Path) -> Result<Metadata, String> {
-    fs::symlink_metadata(path).map_err(|error| unseen(path, &error))
+fn look(path: &Path) -> Result<Metadata, Untrusted> {
+    fs::symlink_metadata(path).map_err(|error| unseen(path, error))
 }
 
-fn unseen(path: &Path, error: &std::io::Error) -> String {
-    format!("{} cannot be looked at: {error}", path.display())
+fn unseen(path: &Path, source: io::Error) -> Untrusted {
+    Untrusted::Inspect { path: path.into(), source }
 }
 
 /// A link has no permissions of its own.
-fn check(path: &Path, found: &Metadata) -> Result<(), String> {
-    let (what, owner) = (path.display(), found.uid());
+fn check(path: &Path, found: &Metadata) -> Result<(), Untrusted> {
+    let owner = found.uid();
     if owner != 0 && owner != rustix::process::geteuid().as_raw() {
-        return Err(format!("{what} belongs to user {owner}, not to root"));
+        return Err(Untrusted::Owner { path: path.into(), owner });
     }
     if !found.is_symlink() && found.permissions().mode() & WRITABLE != 0 {
-        return Err(format!("{what} can be written by others (chmod go-w {what})"));
+        return Err(Untrusted::Writable(path.into()));
     }
     Ok(())
 }
@@ -129,7 +148,9 @@ mod tests {
             let root = self.0.path();
             let found = trusted(root, Path::new(path));
             let short = |text: String| text.replace(&format!("{}/", root.display()), "");
-            found.map(|path| short(path.display().to_string())).map_err(short)
+            found
+                .map(|path| short(path.display().to_string()))
+                .map_err(|why| short(why.to_string()))
         }
     }
 

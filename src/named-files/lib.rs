@@ -68,7 +68,9 @@ pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<St
                 if let (Some(cert), Some(key)) = (&lock.cert_file, &lock.key_file)
                     && report.file("fleet_lock.key_file", Some(key), &|_| Ok(()))
                 {
-                    let pair = |cert: &Path| http::identity(cert, key).map(drop);
+                    let pair = |cert: &Path| {
+                        http::identity(cert, key).map(drop).map_err(|error| error.to_string())
+                    };
                     report.file("fleet_lock.cert_file", Some(cert), &pair);
                 }
             }
@@ -201,14 +203,14 @@ impl Service {
 }
 
 fn token(path: &Path) -> Result<(), String> {
-    http::token(path).map(drop)
+    http::token(path).map(drop).map_err(|error| error.to_string())
 }
 
 fn authorities(path: &Path) -> Result<(), String> {
     http::client(&http::Peer { ca_file: Some(path), identity: None, timeout: http::CONNECT })
         .map(drop)
         .map_err(|why| {
-            let path = path.display().to_string();
+            let (path, why) = (path.display().to_string(), why.to_string());
             if why.contains(&path) { why } else { format!("{path}: {why}") }
         })
 }

@@ -125,14 +125,17 @@ impl Courier {
             url.set_path(&format!("{root}/"));
         }
         let template = match &self.notify.webhook_template_file {
-            Some(file) => String::from_utf8_lossy(&http::read(file)?).into_owned(),
+            Some(file) => {
+                String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?)
+                    .into_owned()
+            }
             None => self.notify.webhook_format.template().to_owned(),
         };
         let body = webhook::body(&template, message, topic)?;
         let mut request =
             self.client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
         if let Some(file) = &self.notify.webhook_token_file {
-            request = request.bearer_auth(http::token(file)?);
+            request = request.bearer_auth(http::token(file).map_err(|error| error.to_string())?);
         }
         send(request).await
     }
@@ -165,19 +168,23 @@ impl Courier {
             identity: None,
             timeout: TIMEOUT,
         })
+        .map_err(|error| error.to_string())
     }
 }
 
 /// Fills the webhook template in `file` with a test message, to find its errors.
 pub fn validate_template(file: &Path) -> Result<(), String> {
-    let template = String::from_utf8_lossy(&http::read(file)?).into_owned();
+    let template =
+        String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?).into_owned();
     let body = webhook::body(&template, &Message::test("", clock::wall()), "");
     body.map(drop).map_err(|why| format!("{}: {why}", file.display()))
 }
 
 /// The one URL in `file`.
 pub fn read_url(file: &Path) -> Result<Url, String> {
-    let text = String::from_utf8_lossy(&http::read(file)?).trim().to_owned();
+    let text = String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?)
+        .trim()
+        .to_owned();
     let good = |url: &Url| {
         ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)
     };

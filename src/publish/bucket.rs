@@ -82,7 +82,9 @@ impl Bucket {
         let place = Place::new(url, style, name.to_owned(), region);
         let place = place.map_err(|error| format!("{server}: {error}"))?;
         // A redirection would need another signature.
-        let client = http::builder(None)?.redirect(reqwest::redirect::Policy::none());
+        let client = http::builder(None)
+            .map_err(|error| error.to_string())?
+            .redirect(reqwest::redirect::Policy::none());
         let client = client.timeout(LIMIT).build().map_err(|error| http::cause(&error))?;
         let folder = folder.trim_matches('/');
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };

@@ -62,7 +62,7 @@ async fn http(
         return Err(ProbeError::NotRun(why.to_owned()));
     }
     let client = client(&Peer { ca_file, identity: None, timeout: limit });
-    let request = client.map_err(ProbeError::NotRun)?.get(url);
+    let request = client.map_err(|error| ProbeError::NotRun(error.to_string()))?.get(url);
     let status = request.send().await.map_err(|error| ProbeError::Failed(cause(&error)))?.status();
     if good.contains(&status.as_u16()) {
         Ok(())

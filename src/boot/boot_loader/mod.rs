@@ -110,7 +110,7 @@ fn locate(
     if held.property(layout, on.0).as_deref() != Some(on.1) || mount(&path)? != held {
         return Err(other());
     }
-    trusted_file(layout.root(), &path)
+    trusted_file(layout.root(), &path).map_err(|why| why.to_string())
 }
 
 /// What the firmware is to do with the next boot itself, if there is something.

@@ -39,7 +39,8 @@ pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
                     let names = names.into_iter().filter(|name| !disabled.contains(&name.as_str()));
                     checks.extend(names.map(|name| {
                         let path = folder.join(name);
-                        let program = trust::trusted_file(root, &path);
+                        let program =
+                            trust::trusted_file(root, &path).map_err(|why| why.to_string());
                         let argv =
                             program.map(|program| vec!["/bin/bash".to_owned(), text(&program)]);
                         check(&path, required, argv, limit)

@@ -192,7 +192,7 @@ impl Http {
         let body = serde_json::to_vec(request).map_err(|error| self.unusable(&chain(&error)))?;
         let mut request = self
             .client()
-            .map_err(|why| self.unusable(&why))?
+            .map_err(|why| self.unusable(&why.to_string()))?
             .post(url)
             .header(HEADER, HEADER_VALUE)
             .header(CONTENT_TYPE, "application/json")
@@ -203,7 +203,8 @@ impl Http {
             }
         }
         if let Some(path) = &self.server.token_file {
-            request = request.bearer_auth(http::token(path).map_err(|why| self.unusable(&why))?);
+            request = request
+                .bearer_auth(http::token(path).map_err(|why| self.unusable(&why.to_string()))?);
         }
         request.send().await.map_err(|error| {
             // Certificates may have been renewed: read them again next time.
@@ -262,7 +263,7 @@ impl Http {
         Refused::Failed(StoreError::Unusable { what: format!("{}: {what}", self.server.url) })
     }
 
-    fn client(&self) -> Result<Client, String> {
+    fn client(&self) -> Result<Client, http::HttpError> {
         let mut known = self.client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = known.as_ref() {
             return Ok(client.clone());

@@ -290,7 +290,10 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
     let commands = probes.filter_map(|probe| match &probe.target {
         Asked::Command(argv) => {
             let program = Path::new(argv.first()?);
-            Some((format!("probe {}", probe.name), trust::trusted(root, program)))
+            Some((
+                format!("probe {}", probe.name),
+                trust::trusted(root, program).map_err(|why| why.to_string()),
+            ))
         }
         Asked::Http { .. } | Asked::Tcp(_) => None,
     });

@@ -66,7 +66,8 @@ async fn at(
     };
     let answer = request.send().await.map_err(lost)?;
     let status = answer.status();
-    let body = http::body(answer, MAX_BODY_BYTES).await.map_err(unusable)?;
+    let body =
+        http::body(answer, MAX_BODY_BYTES).await.map_err(|error| unusable(error.to_string()))?;
     understand(status, &body).map_err(unusable)
 }
 
@@ -77,6 +78,7 @@ fn client(access: &Access, url: &str) -> Result<Client, String> {
         identity: access.cert_file.as_deref().zip(access.key_file.as_deref()),
         timeout: access.timeout,
     })
+    .map_err(|error| error.to_string())
 }
 
 fn understand(status: StatusCode, body: &[u8]) -> Result<BTreeMap<String, String>, String> {

@@ -56,7 +56,11 @@ pub fn find(root: &Path, folders: &[PathBuf]) -> Vec<Found> {
     }
     found.retain(|_, path| !is_masked(&root.join(path)));
     let found = found.into_iter().map(|(name, path)| Found {
-        program: if is_sane(&name) { trusted(root, &path) } else { Err(odd()) },
+        program: if is_sane(&name) {
+            trusted(root, &path).map_err(|why| why.to_string())
+        } else {
+            Err(odd())
+        },
         path,
         name: name.escape_debug().to_string(),
     });
