@@ -1,215 +1,217 @@
-# Everything a developer or the CI does. Debian packages are installed as needed, with sudo unless
-# this runs as root; Rust must be there.
+# Everything a developer or the CI does; `make help` lists it. A target's prerequisite needs-GROUP installs that group of
+# scripts/packages.txt, with sudo unless this runs as root. Rust must be there.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
-.PHONY: build deps check test test-long cluster soak deb lint-deb piuparts reproducible demo boot boot-lvm boot-zfs boot-cycle boot-kexec boot-slots boot-cuts test-vm fuzz bench bench-image bench-lock bench-packages bench-restore bench-stale release deny deny-advisories vagrant-box vagrant-test boot-slots-13 boot-slots-uefi boot-slots-btrfs boot-slots-pair boot-slots-systemd boot-fleet test-next clean help
+.DEFAULT_GOAL := build
+MAKEFLAGS += --no-print-directory
+# Every target that `make help` lists.
+.PHONY: $(shell sed -n 's/^[#][#] \([a-z-]*\):.*/\1/p' Makefile)
 
 VERSION := $(shell sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 ARCH := $(shell dpkg --print-architecture)
-# cargo's, for the programs in the packages; `quick` takes half the time, and `dev` is that of `make test`.
+# cargo's, for the programs in the packages; `quick` takes half the time, and `dev` is that of `make test` and `make demo`.
+ifeq ($(MAKECMDGOALS),demo)
+PROFILE ?= dev
+endif
 PROFILE ?= release
 PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
-DEB_SOURCES := Cargo.toml Cargo.lock $(wildcard *.md docs/* docs/man/* docs/design/*) \
-	$(shell find src units -type f) \
+SOURCES := Cargo.toml Cargo.lock $(shell find src -type f)
+DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) $(shell find units -type f) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
 SUDO := $(if $(filter-out 0,$(shell id -u)),sudo)
 CARGO_TARGET_DIR ?= target
-# As the package has them.
-PROGRAMS = CARGO_TARGET_DIR=$(CARGO_TARGET_DIR) LOCKKEEPER_PROFILE=$(PROFILE) debian/rules programs
+BIN_DIR := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)
+BINS := $(addprefix $(BIN_DIR)/,lockkeeperd lockkeeper-executor lockkeeper-hub rebootctl)
+# As the package has them. cargo leaves an unchanged program alone; the touch tells `make install` that it is current.
+PROGRAMS = CARGO_TARGET_DIR=$(CARGO_TARGET_DIR) LOCKKEEPER_PROFILE=$(PROFILE) debian/rules programs && touch -c $(BINS)
+PREFIX ?= /usr
+INSTALLER = $(if $(DESTDIR),,$(SUDO)) env "DESTDIR=$(DESTDIR)" "PREFIX=$(PREFIX)" scripts/install
+
+needs-%:
+	@scripts/install-deps $*
+
+##@ Everyday
+
+## demo: three machines update themselves, one at a time, in containers on this one
+demo: export CARGO_PROFILE_DEV_DEBUG = 0
+demo: export CARGO_INCREMENTAL = 0
+demo: export DPKG_DEB_COMPRESSOR_TYPE = gzip
+demo: export DPKG_DEB_COMPRESSOR_LEVEL = 1
+# With huge pages the compiler is faster in a virtual machine.
+demo: export _RJEM_MALLOC_CONF = thp:always
+demo: needs-lab
+	@echo "building the packages, and meanwhile, as root, the machines' base system"
+	@$(SUDO) true
+	@$(MAKE) --jobs PROFILE=$(PROFILE) demo-base $(DEB)
+	$(SUDO) tests/cluster/demo --deb $(DEB)
+
+.PHONY: demo-base
+demo-base:
+	@$(SUDO) tests/cluster/demo --prepare < /dev/null > /dev/null
 
 ## build: the programs, optimized, in target/release
-build: deps
+build: needs-build
 	$(PROGRAMS)
 
-## deps: the Debian packages and the Rust that building and testing need
-deps:
-	@scripts/install-deps
+## deb: the packages of the agent and of the hub, in build/
+deb: needs-deb $(DEB) $(HUB_DEB)
+	@printf '%s\n' $(DEB) $(HUB_DEB)
+
+$(DEB) $(HUB_DEB) &: $(DEB_SOURCES)
+	$(PROGRAMS)
+	mkdir -p $(PACKAGES)
+	DEB_RULES_REQUIRES_ROOT=no LOCKKEEPER_BIN_DIR=$(BIN_DIR) LOCKKEEPER_DEB_DIR=$(PACKAGES) debian/rules binary
+
+## install: installs on this machine without a package; takes PREFIX and DESTDIR
+install: $(BINS)
+	@$(INSTALLER) install $(BIN_DIR)
+
+# Only if they are missing or older than their sources, so that `sudo make install` needs no cargo after `make build`.
+$(BINS) &: $(SOURCES)
+	@scripts/install-deps build
+	$(PROGRAMS)
+
+## uninstall: removes what `make install` installed; configuration and state stay
+uninstall:
+	@$(INSTALLER) uninstall
 
 ## check: formatting and lints
-check: deps
+check: needs-check
 	cargo fmt --check
 	scripts/lint-scripts
 	cargo clippy --all-targets --locked -- -D warnings
 
-## test: what every change must pass, from the lints to the cluster of real nodes
+## test-quick: the tests that need no root
+test-quick: needs-test-quick
+	@scripts/test-quick
+
+## test: what every change must pass, from the lints to the cluster of real nodes; as root
 test:
 	@mkdir -p build
 	@scripts/test 2>&1 | tee build/test.log
 	@scripts/slowest build/test.log
 
-## test-long: what is run before a release, besides `make test`; takes hours
+## clean: removes all that was built
+clean:
+	cargo clean
+	debian/rules clean
+	rm -rf build
+
+## help: this list
+help:
+	@awk '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+		/^## / { colon = index($$0, ":"); printf "  %-16s %s\n", substr($$0, 4, colon - 4), substr($$0, colon + 2) }' Makefile
+	@printf '\nMachines for `make boot VM=NAME`\n'
+	@echo $(VMS) | fold -s -w 100 | sed 's/^/  /'
+
+##@ Longer tests
+
+## cluster: all scenarios on real nodes, or those in SCENARIOS
+cluster: needs-cluster $(DEB)
+	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 5 $(SCENARIOS)
+
+## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
+VM = btrfs
+VMS := btrfs lvm zfs kexec slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
+# A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
+BOOT_btrfs := run
+BOOT_lvm := run --root lvm-thin
+BOOT_zfs := run --root zfs
+# Reboots by kexec, compared with full ones.
+BOOT_kexec := kexec
+# Good and bad images in slots, with several systems, boot loaders and disk layouts.
+BOOT_slots := slots
+BOOT_slots-13 := slots --suite trixie --story good --story own-kernel --story panic --story spoilt
+BOOT_slots-uefi := slots --firmware uefi --root lvm --story good --story panic --story hang
+BOOT_slots-btrfs := slots --root btrfs --story good --story panic --story hang --story missing-init
+BOOT_slots-pair := slots --root pair --story lost --story good --story own-kernel --story panic --story missing-init
+BOOT_slots-systemd := slots --firmware systemd-boot --root apart --story lost --story good --story panic --story hang --story missing-init
+# An image goes through the update cycle: on one machine, and on two with a lock in etcd.
+BOOT_cycle := cycle --root pair
+BOOT_fleet := fleet
+# Twenty power cuts between an image's first byte and its confirmation.
+BOOT_cuts := cuts
+boot: $(addprefix boot-,$(or $(VM),btrfs))
+
+.PHONY: $(VMS:%=boot-%)
+$(VMS:%=boot-%): boot-%: needs-boot $(DEB)
+	$(SUDO) tests/boot/$(BOOT_$*) --deb $(DEB)
+
+boot-%:
+	$(error there is no machine $*; VM takes $(VMS))
+
+## test-vm: `make boot` on all machines; takes hours without hardware virtualization
+test-vm: $(VMS:%=boot-%)
+
+## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
+soak: needs-cluster $(DEB)
+	scripts/released-package cf58113
+	scripts/released-package bd3603d
+	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
+
+## test-next: packages and some scenarios on Debian testing, which changes daily
+test-next: needs-test $(DEB)
+	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
+	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
+NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
+
+## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu
+test-oldest: needs-lab $(DEB)
+	$(SUDO) scripts/test-oldest $(DEB)
+
+## fuzz: libFuzzer tries every parser that reads what comes over a network, FUZZ_SECONDS each
+FUZZ_SECONDS ?= 60
+fuzz: needs-build
+	scripts/fuzz $(FUZZ_SECONDS)
+
+## test-long: all of the above and deeper searches, before a release; takes hours
 test-long: deps
 	$(SUDO) env "PATH=$$PATH" cargo test --locked --test core_model --test lock_faults --test lock_model
 	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_contract --test lock_faults
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
 	$(MAKE) cluster soak test-oldest test-next fuzz test-vm
 
-## deb: the packages, of the agent and of the hub; prints where they are
-deb: deps $(DEB) $(HUB_DEB)
-	@printf '%s\n' $(DEB) $(HUB_DEB)
+## vagrant-test: scenarios on three virtual machines
+vagrant-test: needs-lab $(DEB)
+	$(if $(LOCKKEEPER_BOX),$(SUDO) env "LOCKKEEPER_BOX=$(LOCKKEEPER_BOX)") vagrant/test --deb $(DEB)
 
-$(DEB) $(HUB_DEB) &: $(DEB_SOURCES)
-	$(PROGRAMS)
-	mkdir -p $(PACKAGES)
-	LOCKKEEPER_BIN_DIR=$(CARGO_TARGET_DIR)/$(PROFILE:dev=debug) LOCKKEEPER_DEB_DIR=$(PACKAGES) debian/rules binary
+## vagrant-box: a box of emulated machines, for `LOCKKEEPER_BOX=build/vagrant/lab.box make vagrant-test`
+vagrant-box: needs-vagrant
+	mkdir -p build/vagrant
+	$(SUDO) vagrant/box build/vagrant/lab.box
+
+## deps: only installs the Debian packages that `make test` needs
+deps: needs-test
+
+##@ Packages and releases
 
 ## apt-repository: adds the packages to a signed apt archive in DIR; RELEASE_KEY names the key
 DIR = build/apt
-.PHONY: apt-repository
-apt-repository: deps $(DEB) $(HUB_DEB)
+apt-repository: needs-apt-repository $(DEB) $(HUB_DEB)
 	scripts/apt-repository "$(DIR)" $(DEB) $(HUB_DEB)
 
-## lint-deb: what Debian's checker of packages says of them; what is overridden has its reason
-lint-deb: deps $(DEB) $(HUB_DEB)
+## lint-deb: checks the packages with lintian, and the programs' glibc symbols
+lint-deb: needs-lint-deb $(DEB) $(HUB_DEB)
 	lintian --pedantic --fail-on error,warning,info,pedantic $(DEB) $(HUB_DEB)
 	scripts/check-programs $(DEB) $(HUB_DEB)
 
-## piuparts: installs, removes and purges the packages on a bare Debian; whatever they leave behind is a failure
-piuparts: deps $(DEB) $(HUB_DEB)
+## piuparts: installs, removes and purges the packages on a bare Debian; fails if they leave anything
+piuparts: needs-piuparts $(DEB) $(HUB_DEB)
 	$(SUDO) scripts/piuparts bookworm $(DEB) $(HUB_DEB)
 
-## reproducible: builds the packages twice, in two places, and compares them; PROFILE=dev takes less time
-reproducible: deps
+## reproducible: builds the packages twice, in two places, and compares them; PROFILE=dev is faster
+reproducible: needs-reproducible
 	scripts/reproducible $(PROFILE)
 
-## demo: three nodes update themselves, one at a time, before your eyes
-demo: deps $(DEB)
-	$(SUDO) tests/cluster/demo --deb $(DEB)
-
-## fuzz: libFuzzer tries every parser that reads what comes over a network, FUZZ_SECONDS each
-FUZZ_SECONDS ?= 60
-fuzz: deps
-	scripts/fuzz $(FUZZ_SECONDS)
-
-## bench: what the installed agent costs
-bench: deps $(DEB)
-	$(SUDO) benches/idle --deb $(DEB)
-
-## bench-lock: what the lock in etcd costs, beside the least that etcd can do
-bench-lock: deps
-	cargo bench --locked --bench lock
-
-## bench-page: what the hub's page costs for 10,000 machines, beside its limits
-.PHONY: bench-page
-bench-page: deps $(HUB_DEB)
-	benches/page --deb $(HUB_DEB)
-
-## bench-packages: what a check and an update cost, beside apt-get and unattended-upgrade; and a rollback of real packages
-bench-packages: deps
-	$(SUDO) env "PATH=$$PATH" benches/packages
-	$(SUDO) env "PATH=$$PATH" benches/rollback
-
-## bench-restore: how soon after a reboot all containers are healthy, beside Docker's own restart policy
-bench-restore: deps $(DEB)
-	$(SUDO) benches/restore --deb $(DEB)
-
-## bench-stale: what it costs to find services on replaced files, beside needrestart
-bench-stale: deps $(DEB)
-	$(SUDO) benches/stale --deb $(DEB)
-
-## bench-image: what staging an image costs, beside wire, disk and decoder, and other updaters
-bench-image: deps
-	@scripts/install-deps benches/packages.txt
-	$(SUDO) env "PATH=$$PATH" benches/images
-
-## cluster: all scenarios on real nodes, or those in SCENARIOS
-cluster: deps $(DEB)
-	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 5 $(SCENARIOS)
-
-## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper; not a part of `make test`
-soak: deps $(DEB)
-	scripts/released-package cf58113
-	scripts/released-package bd3603d
-	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
-
-## boot: an update is undone by a snapshot on a whole machine in QEMU; not a part of `make test`
-boot: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/run --deb $(DEB)
-
-## boot-lvm: the same where the root is a thin volume of LVM; not a part of `make test`
-boot-lvm: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/run --deb $(DEB) --root lvm-thin
-
-## boot-zfs: the same where the root is on ZFS, from Debian's section contrib; not a part of `make test`
-boot-zfs: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/run --deb $(DEB) --root zfs
-
-## boot-kexec: reboots by kexec on a whole machine, beside full ones; not a part of `make test`
-boot-kexec: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/kexec --deb $(DEB)
-
-## boot-cycle: an image through the update cycle on a whole machine; not a part of `make test`
-boot-cycle: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/cycle --deb $(DEB) --root pair
-
-## boot-slots: images in slots on a whole machine, good ones and bad ones; not a part of `make test`
-boot-slots: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB)
-
-## boot-slots-13: the same on Debian 13
-boot-slots-13: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB) --suite trixie --story good --story own-kernel --story panic --story spoilt
-
-## boot-slots-uefi: the same on a machine with UEFI, LVM and a /boot of its own; good, panic and hang
-boot-slots-uefi: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB) --firmware uefi --root lvm --story good --story panic --story hang
-
-## boot-slots-btrfs: the same with the root on btrfs, where slots are tried by kexec
-boot-slots-btrfs: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB) --root btrfs --story good --story panic --story hang --story missing-init
-
-## boot-slots-pair: the same with two partitions, one for each slot
-boot-slots-pair: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB) --root pair --story lost --story good --story own-kernel --story panic --story missing-init
-
-## boot-slots-systemd: the same where systemd-boot starts the machine, with a partition for both slots
-boot-slots-systemd: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/slots --deb $(DEB) --firmware systemd-boot --root apart --story lost --story good --story panic --story hang --story missing-init
-
-## boot-fleet: two whole machines with one lock in etcd take an image, one at a time
-boot-fleet: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/fleet --deb $(DEB)
-
-## boot-cuts: twenty power cuts between an image's first byte and its confirmation; not a part of `make test`
-boot-cuts: deps $(DEB)
-	@scripts/install-deps tests/boot/packages.txt
-	$(SUDO) tests/boot/cuts --deb $(DEB)
-
-## test-vm: all that is tried on whole machines in QEMU; takes hours without hardware virtualization
-test-vm: boot boot-lvm boot-zfs boot-kexec boot-slots boot-slots-13 boot-slots-uefi boot-slots-btrfs boot-slots-pair boot-slots-systemd boot-cycle boot-fleet boot-cuts
-
-## test-next: packages and some scenarios on Debian testing, which changes daily; not a part of `make test`
-test-next: deps $(DEB)
-	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
-	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
-NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
-
-## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu; not a part of `make test`
-.PHONY: test-oldest
-test-oldest: deps $(DEB)
-	$(SUDO) scripts/test-oldest $(DEB)
-
-## deny: licences, sources and duplicates of all crates; `make deny-advisories` asks for known holes
+## deny: checks the licences, sources and duplicates of all crates
 deny:
 	scripts/deny licenses bans sources
 
-## deny-advisories: known holes in our crates, by the database of rustsec.org, which is fetched
+## deny-advisories: checks all crates for known vulnerabilities; fetches the database of rustsec.org
 deny-advisories:
 	scripts/deny advisories
 
@@ -218,21 +220,33 @@ RELEASE ?=
 release:
 	scripts/release $(RELEASE)
 
-## vagrant-box: a box whose machines are emulated, for `LOCKKEEPER_BOX=build/vagrant/lab.box make vagrant-test`
-vagrant-box: deps
-	@scripts/install-deps vagrant/packages.txt
-	mkdir -p build/vagrant
-	$(SUDO) vagrant/box build/vagrant/lab.box
+##@ Benchmarks
 
-## vagrant-test: scenarios on three virtual machines; not a part of `make test`
-vagrant-test: $(DEB)
-	$(if $(LOCKKEEPER_BOX),$(SUDO) env "LOCKKEEPER_BOX=$(LOCKKEEPER_BOX)") vagrant/test --deb $(DEB)
+## bench: the idle agent
+bench: needs-lab $(DEB)
+	$(SUDO) benches/idle --deb $(DEB)
 
-clean:
-	cargo clean
-	debian/rules clean
-	rm -rf build
+## bench-packages: a check, an update and a rollback, compared with apt-get and unattended-upgrade
+bench-packages: needs-bench-packages
+	$(SUDO) env "PATH=$$PATH" benches/packages
+	$(SUDO) env "PATH=$$PATH" benches/rollback
 
-## help: this list
-help:
-	@sed -n 's/^## //p' $(MAKEFILE_LIST)
+## bench-lock: the lock in etcd, compared with the least that etcd can do
+bench-lock: needs-bench-lock
+	cargo bench --locked --bench lock
+
+## bench-page: the hub's page for 10,000 machines
+bench-page: needs-bench-page $(HUB_DEB)
+	benches/page --deb $(HUB_DEB)
+
+## bench-restore: how soon containers are healthy after a reboot, compared with Docker's restart policy
+bench-restore: needs-lab $(DEB)
+	$(SUDO) benches/restore --deb $(DEB)
+
+## bench-stale: finding services on replaced files, compared with needrestart
+bench-stale: needs-lab $(DEB)
+	$(SUDO) benches/stale --deb $(DEB)
+
+## bench-image: staging an image, compared with network, disk, decoder and other updaters
+bench-image: needs-bench-image
+	$(SUDO) env "PATH=$$PATH" benches/images

@@ -1,4 +1,4 @@
-"""lockkeeper's own apt archive: built on the host by the README's commands, and served to the nodes."""
+"""lockkeeper's own apt archive: built on the host by the commands of docs/archive.md, and served to the nodes."""
 
 from __future__ import annotations
 
@@ -41,11 +41,10 @@ class OwnArchive:
         command(*self._env, "gpgconf", "--kill", "gpg-agent", check=False)
 
     def build(self) -> None:
-        """Runs the README's first block. make is told to use the packages under test as they are."""
-        text = blocks.read("README.md")[0].text
-        assert text == blocks.read("docs/archive.md")[0].text
+        """Runs the page's first block. make is told to use the packages under test as they are."""
+        text = blocks.read("docs/archive.md")[0].text
         deb, hub = self._deb, hub_of(self._deb)
-        text = text.replace("DIR=build/apt", f"DIR={self.dir} DEB={deb} HUB_DEB={hub} -o deps -o {deb} -o {hub}")
+        text = text.replace("DIR=build/apt", f"DIR={self.dir} DEB={deb} HUB_DEB={hub} -o needs-apt-repository -o {deb} -o {hub}")
         command(*self._env, "bash", "-ec", text, cwd=REPOSITORY, timeout=300)
 
     def another_key(self) -> str:
