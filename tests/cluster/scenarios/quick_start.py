@@ -1,4 +1,4 @@
-"""Somebody who follows the README to the letter, from building the archive to a fresh machine that looks like Ubuntu,
+"""Somebody who follows docs/archive.md and the README to the letter, on a fresh machine that looks like Ubuntu,
 has a machine that updates itself in less than five minutes: it installs a new kernel in its window, with a reboot.
 A newer version that is added to the archive reaches the machine, too.
 
@@ -6,6 +6,7 @@ The window of the document begins at 02:00 by the machine's clock, so the machin
 o'clock in the morning.
 """
 
+import shutil
 import time
 from contextlib import closing
 from datetime import datetime, timezone
@@ -40,7 +41,7 @@ def scenario(lab: Lab) -> None:
         first_update(lab, node, own)
         refusals(archive)
 
-        manual.Page(node, "docs/archive.md", own).follow("Installing from it", "Updating from it")
+        manual.Page(node, "docs/archive.md", own).follow("Updating from it")
         # Only to be staged: self_upgrade installs one.
         node.write("/etc/lockkeeper/lockkeeper.toml", 'strategy = "off"\n')
         node.run("systemctl", "reload", "lockkeeperd")
@@ -67,7 +68,9 @@ def refusals(archive: OwnArchive) -> None:
 def first_update(lab: Lab, node: Node, own: dict[str, str]) -> None:
     boot = node.boot_id
     began = time.monotonic()
-    manual.Page(node, "README.md", own).follow("Start")
+    manual.Page(node, "docs/archive.md", own).follow("Installing from it")
+    shutil.copy(lab.deb, node.path("/root"))
+    manual.Page(node, "README.md").follow("Start", "First steps")
     lab.say(f"the README was followed in {time.monotonic() - began:.0f} s")
 
     until("the update is installed and the machine rebooted", lambda: node.boot_id not in (boot, None) and on(node, "6.8.0-51.51", [KERNEL]), LIMIT)
