@@ -13,7 +13,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::{clock, layout::Layout, state_file};
 use lockkeeper_lock::SlotStore;
-use lockkeeper_packages::package_manager;
+use lockkeeper_packages::database::Database;
 use tracing::warn;
 
 /// What this node told its followers last. Clones share it.
@@ -67,11 +67,11 @@ pub(super) async fn update_verified(
     }
     // Only the package manager's record is read.
     let layout = Layout::system(Path::new("/nonexistent"));
-    let manager = package_manager::of(&layout).map_err(|error| chain(&error))?;
-    let installed = manager.installed().await.map_err(|error| chain(&error))?;
+    let database = Database::of(&layout).map_err(|error| chain(&error))?;
+    let installed = database.installed(&layout).await.map_err(|error| chain(&error))?;
     let mut verified = before.clone().unwrap_or_else(|| Verified::new(name));
     name.clone_into(&mut verified.name);
-    verified.update(installed, healthy, |version, than| manager.is_newer(version, than));
+    verified.update(installed, healthy, |version, than| database.is_newer(version, than));
     if before.as_ref() != Some(&verified) {
         state_file::write(&file, &verified).map_err(|error| chain(&error))?;
     }

@@ -23,6 +23,7 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 pub mod apt;
 pub mod condition;
+pub mod database;
 mod dnf;
 pub mod durable;
 pub mod error;

@@ -19,7 +19,8 @@ use super::{
     uncommitted, undo, upgrade, variants,
 };
 use crate::{
-    Answer, Condition, Leftovers, News, PackageManager, Resolved, Wanted, microcode, snapshot,
+    Answer, Condition, Leftovers, News, PackageManager, Resolved, Wanted, database::Database,
+    microcode, snapshot,
 };
 
 /// apt and dpkg, and the system they look after.
@@ -122,7 +123,7 @@ impl PackageManager for Apt<'_> {
     }
 
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
-        installed::versions(self.layout).boxed()
+        Database::Dpkg.installed(self.layout).boxed()
     }
 
     fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>> {
@@ -146,7 +147,7 @@ impl PackageManager for Apt<'_> {
     }
 
     fn is_newer(&self, version: &str, than: &str) -> bool {
-        lockkeeper_core::packages::deb_version::compare(version, than).is_gt()
+        Database::Dpkg.is_newer(version, than)
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {

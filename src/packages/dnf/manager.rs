@@ -13,6 +13,7 @@ use super::{installed, news, reboot, resolve, stage, transaction};
 use crate::{
     Answer, Condition, News, PackageError, PackageManager, Resolved, Wanted,
     condition::at_work,
+    database::Database,
     plans::{Outcome, Way},
 };
 
@@ -80,7 +81,7 @@ impl PackageManager for Dnf<'_> {
     }
 
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
-        async { Ok(installed::by_name(installed::query(self.layout).await?)) }.boxed()
+        Database::Rpm.installed(self.layout).boxed()
     }
 
     fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>> {
@@ -94,7 +95,7 @@ impl PackageManager for Dnf<'_> {
     }
 
     fn is_newer(&self, version: &str, than: &str) -> bool {
-        super::version::compare(version, than).is_gt()
+        Database::Rpm.is_newer(version, than)
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {

@@ -1,0 +1,67 @@
+//! Reads the database of installed packages. The agent uses this and not a `PackageManager`, which would link all
+//! the code that installs packages into it.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_core::packages::deb_version;
+use lockkeeper_host::{layout::Layout, os_release::distribution};
+
+use crate::{apt, dnf, error::PackageError};
+
+/// Where rpm may keep its database, in each of its formats (`%_dbpath`, `%_db_backend`).
+const RPM_DATABASES: [&str; 6] = [
+    "usr/lib/sysimage/rpm/rpmdb.sqlite",
+    "usr/lib/sysimage/rpm/Packages.db",
+    "usr/lib/sysimage/rpm/Packages",
+    "var/lib/rpm/rpmdb.sqlite",
+    "var/lib/rpm/Packages.db",
+    "var/lib/rpm/Packages",
+];
+
+/// The kind of database that lists a system's packages.
+#[derive(Clone, Copy, Debug)]
+pub enum Database {
+    /// dpkg's.
+    Dpkg,
+    /// rpm's.
+    Rpm,
+}
+
+impl Database {
+    /// The database of a system. An error if it has none, or two and it is unclear which counts.
+    pub fn of(layout: &Layout) -> Result<Self, PackageError> {
+        let dpkg = layout.at("var/lib/dpkg/status").exists();
+        let rpm = RPM_DATABASES.iter().any(|path| layout.at(path).exists());
+        match (dpkg, rpm) {
+            (true, false) => Ok(Self::Dpkg),
+            (false, true) => Ok(Self::Rpm),
+            (false, false) => {
+                Err(PackageError::NoManager("neither dpkg's status nor an rpm database"))
+            }
+            // Either can be installed beside the other, to look into the other's packages.
+            (true, true) if distribution(layout).is_like("debian") => Ok(Self::Dpkg),
+            (true, true) if distribution(layout).is_like("fedora") => Ok(Self::Rpm),
+            (true, true) => Err(PackageError::NoManager("dpkg's status beside an rpm database")),
+        }
+    }
+
+    /// The version of everything installed, by `name:arch`. An error if a package is broken.
+    pub async fn installed(
+        self,
+        layout: &Layout,
+    ) -> Result<BTreeMap<String, String>, PackageError> {
+        match self {
+            Self::Dpkg => apt::installed::versions(layout).await,
+            Self::Rpm => Ok(dnf::installed::by_name(dnf::installed::query(layout).await?)),
+        }
+    }
+
+    /// Whether `version` is newer than `than`.
+    #[must_use]
+    pub fn is_newer(self, version: &str, than: &str) -> bool {
+        match self {
+            Self::Dpkg => deb_version::compare(version, than).is_gt(),
+            Self::Rpm => dnf::version::compare(version, than).is_gt(),
+        }
+    }
+}
