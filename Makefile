@@ -170,8 +170,9 @@ fuzz: needs-build
 
 ## test-long: all of the above and deeper searches, before a release; takes hours
 test-long: deps
-	$(SUDO) env "PATH=$$PATH" cargo test --locked --test core_model --test lock_faults --test lock_model
-	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test lock_contract --test lock_faults
+	$(SUDO) env "PATH=$$PATH" cargo test --locked --test models -- core_model:: lock_model::
+	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults
+	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
 	$(MAKE) cluster soak test-oldest test-next fuzz test-vm
 

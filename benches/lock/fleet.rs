@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_client::{Txn, TxnOp};
+use support::etcd::Cluster;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep};
-
-use crate::etcd::Cluster;
 
 /// Machines of the fleet.
 pub const MACHINES: usize = 10_000;

@@ -9,12 +9,9 @@ use lockkeeper_lock::{
     fleetlock::wire,
 };
 use reqwest::StatusCode;
+use support::hub::{RULES, serve};
 
-use crate::{
-    Lock,
-    hub::{RULES, serve},
-    ours::REQUEST_TIMEOUT,
-};
+use crate::{Lock, ours::REQUEST_TIMEOUT};
 
 /// Serves the semaphores in the etcd at `endpoint` until the end of the process; answers its URL.
 pub async fn hub(endpoint: &str) -> Result<String> {

@@ -9,11 +9,11 @@ use std::{
 };
 
 use anyhow::{Result, bail};
+use support::etcd::Cluster;
 use tokio::{sync::Barrier, task::JoinSet};
 
 use crate::{
     Lock,
-    etcd::Cluster,
     floor::{Durable, Queue},
     meter::{Cost, Meter},
     ours::Node,

@@ -3,11 +3,11 @@
 use std::{future::Future, time::Duration};
 
 use anyhow::Result;
+use support::etcd::Cluster;
 use tokio::time::Instant;
 
 use crate::{
     Lock as _,
-    etcd::Cluster,
     fleetlock::{self, Client},
     floor::{Durable, Queue, Swap},
     ours::Node,

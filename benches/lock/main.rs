@@ -7,31 +7,22 @@
 
 #![allow(clippy::print_stdout, reason = "it prints a report")]
 
-#[allow(clippy::unwrap_used, clippy::expect_used, reason = "written for tests")]
-#[path = "../../tests/support/etcd.rs"]
-mod etcd;
 mod fleet;
 mod fleetlock;
 mod floor;
 mod handoff;
-#[allow(dead_code, clippy::unwrap_used, reason = "written for tests")]
-#[path = "../../tests/support/hub.rs"]
-mod hub;
 mod latency;
 mod meter;
 mod ours;
 mod report;
-#[allow(dead_code, reason = "written for tests")]
-#[path = "../../tests/support/wait.rs"]
-mod wait;
 
 use std::future::Future;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use support::etcd::Cluster;
 
-use self::etcd::Cluster;
 use self::handoff::Plan;
 
 /// A way to take the one slot and to give it back, for one node.

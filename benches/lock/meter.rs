@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use support::etcd::Cluster;
 use tokio::time::Instant;
-
-use crate::etcd::Cluster;
 
 /// Messages a client sends to etcd, by method; a stream's each count (one for each watched key).
 const METHODS: [&str; 6] = ["Txn", "Range", "Put", "DeleteRange", "LeaseGrant", "Watch"];

@@ -1,6 +1,6 @@
 //! Stores of the reboot semaphore: etcd for a fleet, a local file for one machine.
 //!
-//! Every store keeps the contract that `tests/lock_contract.rs` checks.
+//! Every store keeps the contract that `tests/servers/lock_contract` checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

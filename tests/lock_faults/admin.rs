@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use jiff::Timestamp;
 use lockkeeper_core::lock::{change::AdminOp, semaphore::Halt};
 use lockkeeper_lock::{SlotStore, StoreError};
+use support::trace::Intent;
 use tokio::time::sleep;
 
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
     plan::Deed,
     round::{Done, Scene},
     scribe::Scribe,
-    trace::Intent,
 };
 
 /// A node id that only an admin locks.

@@ -10,15 +10,17 @@ use lockkeeper_lock::{
     SlotStore, StoreError, Token,
     etcd::{Access, EtcdStore},
 };
+use support::{
+    claims,
+    proxy::{Fault, Proxy, Road},
+    trace::Intent,
+};
 use tokio::time::sleep;
 
 use crate::{
-    claims,
     plan::{Fate, Life, Moment, Trouble, Turn},
-    proxy::{Fault, Proxy, Road},
     round::Scene,
     scribe::Scribe,
-    trace::Intent,
 };
 
 /// What a call may take at one member.

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::semaphore::{Halt, Slots, Ticket};
+use support::trace::{Change, Checked, Intent, Rules, Trace, Violation, check, intent_key};
 
-use crate::{
-    agent::claim,
-    trace::{Change, Checked, Intent, Rules, Trace, Violation, check, intent_key},
-};
+use crate::agent::claim;
 
 const PREFIX: &str = "/p";
 const LEASE: i64 = 7;

@@ -2,8 +2,9 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
+use support::etcd::{Cluster, Place};
+
 use crate::{
-    etcd::{Cluster, Place},
     netns::{self, Net},
     observer::Observer,
     round,

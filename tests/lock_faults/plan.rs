@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::dice::Dice;
+use support::dice::Dice;
 
 /// A round.
 #[derive(Clone, Debug)]

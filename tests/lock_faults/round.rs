@@ -3,6 +3,10 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use etcd_client::{DeleteOptions, Txn, TxnOp};
+use support::{
+    proxy::Proxy,
+    trace::{Checked, Rules, Trace, check, told},
+};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout},
@@ -13,10 +17,8 @@ use crate::{
     agent::{Agent, name},
     lane::Lane,
     plan::{Fate, Plan},
-    proxy::Proxy,
     scribe::Raw,
     tally::{Sound, Tally},
-    trace::{Checked, Rules, Trace, check, told},
 };
 
 /// Everybody must have had its turns this long after the last accident has ended: far more than any

@@ -7,8 +7,7 @@ use std::time::Duration;
 use etcd_client::{
     Client, Compare, CompareOp, ConnectOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
-
-use crate::trace::{Intent, intent_key};
+use support::trace::{Intent, intent_key};
 
 /// One attempt at one member takes no longer.
 const PATIENCE: Duration = Duration::from_millis(400);

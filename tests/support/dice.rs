@@ -1,5 +1,4 @@
 //! Chance that can be had again: the same seed, the same throws.
-#![allow(dead_code)] // each test program uses a part of it
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -14,6 +13,7 @@ impl Dice {
     }
 
     /// A die of its own for something that happens beside, so that neither disturbs the other.
+    #[must_use]
     pub fn split(&mut self) -> Self {
         Self(self.throw())
     }

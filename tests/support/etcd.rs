@@ -1,10 +1,11 @@
 //! Real etcd members on loopback addresses of their own, with data in a temporary directory.
 //!
 //! `LOCKKEEPER_ETCD` names the program, to test on another version of it.
-#![allow(dead_code)] // each test program uses a part of it
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
@@ -160,7 +161,6 @@ impl Cluster {
     }
 
     /// Starts a member again as a cluster of its own, which forgets the others and keeps its data.
-    #[allow(dead_code, reason = "not every test that uses this file needs it")]
     pub async fn restart_alone(&mut self, index: usize) {
         self.kill(index);
         self.members[index].extra.push("--force-new-cluster".to_owned());
@@ -334,14 +334,21 @@ impl Member {
 impl Drop for Member {
     fn drop(&mut self) {
         self.kill();
+        TAKEN.lock().unwrap().remove(&self.address);
     }
 }
 
-/// An address in 127.0.0.0/8 made of our process id and a counter.
+/// The addresses that members of this process have.
+static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// A free address in 127.0.0.0/8, made of our process id and a counter that wraps around.
 fn own_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
-    let last = NEXT.fetch_add(1, Ordering::Relaxed);
-    assert!(last != 0, "more members than addresses");
-    format!("127.{high}.{low}.{last}")
+    (0..=u8::MAX)
+        .map(|_| NEXT.fetch_add(1, Ordering::Relaxed))
+        .filter(|&last| last != 0)
+        .map(|last| format!("127.{high}.{low}.{last}"))
+        .find(|address| TAKEN.lock().unwrap().insert(address.clone()))
+        .expect("more members than addresses")
 }

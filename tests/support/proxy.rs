@@ -1,5 +1,4 @@
 //! A way to etcd on which requests and replies meet with accidents.
-#![allow(dead_code)] // each test program uses a part of it
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

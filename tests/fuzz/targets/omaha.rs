@@ -1,4 +1,2 @@
 #![no_main]
-#[path = "../bodies.rs"]
-mod bodies;
-libfuzzer_sys::fuzz_target!(|data: &[u8]| bodies::omaha(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| support::fuzz::omaha(data));

@@ -1,0 +1,4 @@
+//! Tests that start a private dbus-daemon.
+
+mod checks;
+mod workloads;

@@ -1,0 +1,105 @@
+//! A follower of a canary, with an archive that keeps only the newest version.
+
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_config::settings::{Packages, Settings, WithoutWayBack};
+use lockkeeper_core::packages::{canary::Ripe, choice::Origins, plan::Plan};
+use lockkeeper_executor::{
+    Rules,
+    packages::{check::check, stage::stage},
+};
+
+use super::{
+    apply,
+    archive::{Archive, Package, run},
+    changes, files,
+    system::System,
+};
+
+/// The plan when these versions of `app` have passed their soak.
+async fn plan(system: &System, versions: &[&str]) -> Option<Plan> {
+    plan_with(system, Origins::All, versions, &[]).await
+}
+
+/// The same while the versions in `soaking` are verified and not ripe.
+async fn plan_with(
+    system: &System,
+    origins: Origins,
+    versions: &[&str],
+    soaking: &[&str],
+) -> Option<Plan> {
+    let Settings { packages, containers, download, .. } = Settings::default();
+    let rules = Rules {
+        packages: Packages { origins, ..packages },
+        follow: Some("canary".to_owned()),
+        choice: "of the test".to_owned(),
+        containers,
+        channel: None,
+        download,
+    };
+    let versions = versions.iter().map(ToString::to_string).collect();
+    let soaking =
+        soaking.iter().map(|version| (version.to_string(), jiff::Timestamp::MAX)).collect();
+    let ripe = Ripe {
+        allowed: [("app:all".to_owned(), versions)].into(),
+        later: [("app:all".to_owned(), soaking)].into(),
+        halted: None,
+    };
+    check(&system.layout, &rules, Some(ripe), None).await.unwrap().plan
+}
+
+#[tokio::test]
+async fn a_staged_version_outlives_its_archive_unless_it_is_withdrawn_held_or_superseded() {
+    let archive = Archive::with(&[Package::new("app", "1.0")]);
+    let system = System::with(&archive, &["app"]);
+    archive.publish(&[Package::new("app", "4.0")]);
+    let staged = plan(&system, &["4.0"]).await.unwrap();
+    stage(&system.layout, &staged.id, WithoutWayBack::Allow).await.unwrap();
+
+    archive.withdraw("app");
+    archive.publish(&[Package::new("app", "4.1")]);
+    assert_eq!(plan(&system, &["4.0"]).await.as_ref(), Some(&staged));
+    assert_eq!(plan(&system, &[]).await, None, "the canary has rolled it back");
+    assert_eq!(changes(&plan(&system, &["4.0", "4.1"]).await.unwrap()), ["app 1.0 4.1"]);
+    run(system.program("apt-mark").args(["hold", "app"]));
+    assert_eq!(plan(&system, &["4.0"]).await, None, "it is on hold");
+    run(system.program("apt-mark").args(["unhold", "app"]));
+
+    // The agent stages a plan again after a check that did not offer it.
+    assert_eq!(plan(&system, &["4.0"]).await.as_ref(), Some(&staged));
+    stage(&system.layout, &staged.id, WithoutWayBack::Allow).await.unwrap();
+    assert_eq!(apply(&system, &staged.id).await, ApplyReport::Applied);
+    assert_eq!(plan(&system, &["4.0"]).await, None, "it is installed");
+}
+
+#[tokio::test]
+async fn versions_that_the_archive_drops_during_their_soak_are_installed_one_by_one() {
+    let release = [("Origin", "Lab"), ("Label", "Lab-Security"), ("Suite", "stable")];
+    let archive = Archive::that_says(&release, &[Package::new("app", "1")]);
+    let system = System::with(&archive, &["app"]);
+    let from = |pattern: &str| Origins::Patterns(vec![pattern.to_owned()]);
+    let replace = |version| {
+        archive.withdraw("app");
+        archive.publish(&[Package::new("app", version)]);
+    };
+    let all = ["2", "3", "4", "5"];
+    for newest in 0..3 {
+        replace(all[newest]);
+        assert_eq!(plan_with(&system, from("o=Lab"), &[], &all[..=newest]).await, None);
+    }
+    replace("5");
+
+    for ripe in 1..=2 {
+        let plan = plan_with(&system, from("o=Lab"), &all[..ripe], &all[ripe..]).await.unwrap();
+        assert_eq!(changes(&plan), [format!("app {ripe} {}", ripe + 1)]);
+        assert!(plan.packages[0].origin.starts_with("Lab-Security"), "{plan:?}");
+        stage(&system.layout, &plan.id, WithoutWayBack::Refuse).await.unwrap();
+        assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    }
+
+    // The canary has rolled version 5 back, and 2 and 3 are installed: only the copy of 4 stays.
+    assert_eq!(plan_with(&system, from("o=Lab"), &all[..2], &["4"]).await, None);
+    assert_eq!(files(&system.layout.soaking()).len(), 1);
+    // A copy does not get around a later change of packages.origins.
+    assert_eq!(plan_with(&system, from("o=Other"), &all[..3], &[]).await, None);
+    assert_eq!(files(&system.layout.soaking()).len(), 0);
+}

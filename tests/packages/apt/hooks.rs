@@ -1,0 +1,203 @@
+//! What runs around dpkg on machines as people have them: what keeps a history of /etc, what opens a /usr that is
+//! read-only, and what builds modules for a new kernel.
+
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
+
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_packages::apt::plans::{self, Way};
+
+use super::{
+    apply,
+    archive::{Archive, Package, run},
+    changes, check, failed,
+    interruptions::{apply_with_a_dpkg_that_dies, many},
+    refused, staged,
+    system::System,
+    undo,
+};
+
+fn hooks(system: &System, before: &str, after: &str) {
+    let text =
+        format!("DPkg::Pre-Invoke {{ {before:?}; }};\nDPkg::Post-Invoke {{ {after:?}; }};\n");
+    system.write("etc/apt/apt.conf.d/90hooks", &text);
+}
+
+/// etckeeper with `AVOID_COMMIT_BEFORE_INSTALL=1`, in its own words: nothing is installed while something in /etc
+/// is not committed, and what dpkg has changed there is committed afterwards.
+struct Keeper<'s> {
+    system: &'s System,
+}
+
+impl<'s> Keeper<'s> {
+    fn of(system: &'s System) -> Self {
+        let root = system.root();
+        let program = root.join("usr/bin/etckeeper");
+        let list = format!("cd {}/etc && find . -type f -exec cat {{}} +", root.display());
+        let kept = root.join("var/lib/kept");
+        let text = format!(
+            "#!/bin/sh\nset -e\ncase $1 in\n\
+             unclean) ! ({list}) | cmp -s - {kept};;\n\
+             commit) ({list}) > {kept};;\n\
+             post-install) exec $0 commit;;\n\
+             pre-install) if $0 unclean; then\n\
+             echo >&2\n\
+             echo '** etckeeper detected uncommitted changes in /etc prior to apt run' >&2\n\
+             echo '** Aborting apt run. Manually commit and restart.' >&2\n\
+             echo >&2\nexit 1\nfi;;\nesac\n",
+            kept = kept.display()
+        );
+        system.write("usr/bin/etckeeper", &text);
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let call = |verb: &str| {
+            let program = program.display();
+            format!("if [ -x {program} ]; then {program} {verb}; fi")
+        };
+        hooks(system, &call("pre-install"), &call("post-install"));
+        let keeper = Self { system };
+        keeper.run("commit");
+        keeper
+    }
+
+    fn run(&self, verb: &str) -> bool {
+        let mut call = Command::new(self.system.root().join("usr/bin/etckeeper"));
+        call.arg(verb).status().unwrap().success()
+    }
+
+    fn assert_clean(&self, when: &str) {
+        assert!(!self.run("unclean"), "/etc has changes that nobody has committed, {when}");
+    }
+}
+
+fn with_file(name: &str, version: &str) -> Package {
+    Package::new(name, version).conffile(&format!("etc/{name}"), version)
+}
+
+#[tokio::test]
+async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() {
+    let bad = with_file("bad", "1.1").script("postinst", "exit 1");
+    let archive = Archive::with(&[with_file("bad", "1.0"), many("1.0")]);
+    let system = System::with(&archive, &["bad", "many"]);
+    let keeper = Keeper::of(&system);
+    archive.publish(&[bad, many("1.1")]);
+    let plan = staged(&system).await;
+    keeper.assert_clean("after staging");
+
+    system.write("etc/motd", "changed\n");
+    let reason = refused(apply(&system, &plan.id).await);
+    assert!(reason.contains("etckeeper detected uncommitted changes in /etc prior to"), "{reason}");
+    assert!(reason.contains("Manually commit and restart"), "{reason}");
+    plans::forget_result(&system.layout, &plan.id, Way::There).unwrap();
+
+    // dpkg dies in the middle, so apt runs twice; then a script fails, and the set is rolled back.
+    keeper.run("commit");
+    let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
+    let reason = failed(report);
+    assert!(reason.starts_with("bad 1.1 is half-configured"), "{reason}");
+    assert_eq!(system.version("many"), "ii 1.1");
+    keeper.assert_clean("after a transaction that was cut off");
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!((system.read("etc/bad"), system.version("many")), ("1.0".into(), "ii 1.0".into()));
+    keeper.assert_clean("after the rollback");
+}
+
+#[tokio::test]
+async fn scripts_and_hooks_can_print_and_are_quoted() {
+    let archive = Archive::with(&[Package::new("loud", "1.0")]);
+    let system = System::with(&archive, &["loud"]);
+    hooks(&system, "echo before", "echo after");
+    archive.publish(&[Package::new("loud", "1.1").script("preinst", "echo migrating || exit 1")]);
+    assert_eq!(apply(&system, &staged(&system).await.id).await, ApplyReport::Applied);
+
+    archive.publish(&[Package::new("loud", "1.2").script("preinst", "echo no licence; exit 1")]);
+    let report = format!("{:?}", apply(&system, &staged(&system).await.id).await);
+    assert!(report.contains("exit status 1: no licence"), "{report}");
+}
+
+/// A /usr that is mounted read-only.
+struct Closed(PathBuf);
+
+impl Closed {
+    fn of(system: &System) -> Self {
+        let usr = system.root().join("usr");
+        run(Command::new("mount").arg("--bind").arg(&usr).arg(&usr));
+        let remount = |how: &str| format!("mount -o remount,bind,{how} {}", usr.display());
+        hooks(system, &remount("rw"), &remount("ro"));
+        run(Command::new("sh").args(["-c", &remount("ro")]));
+        Self(usr)
+    }
+
+    fn assert_closed(&self, when: &str) {
+        assert!(fs::write(self.0.join("try"), "").is_err(), "/usr was left open {when}");
+    }
+}
+
+impl Drop for Closed {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[tokio::test]
+async fn a_read_only_usr_that_apt_opens_is_opened_for_every_way() {
+    let app = |version: &str| Package::new("app", version);
+    let archive = Archive::with(&[app("1.0"), many("1.0")]);
+    let system = System::with(&archive, &["app", "many"]);
+    let usr = Closed::of(&system);
+
+    archive.publish(&[app("1.1")]);
+    let plan = staged(&system).await;
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    usr.assert_closed("after a good update");
+
+    // dpkg dies, what it was about is repaired, and a script fails.
+    archive.publish(&[app("1.2").script("postinst", "exit 1"), many("1.1")]);
+    let plan = staged(&system).await;
+    let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
+    failed(report);
+    assert_eq!((system.version("app"), system.version("many")), ("iF 1.2".into(), "ii 1.1".into()));
+    usr.assert_closed("after a transaction that was cut off");
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!((system.version("app"), system.version("many")), ("ii 1.1".into(), "ii 1.0".into()));
+    usr.assert_closed("after the rollback");
+}
+
+/// What DKMS says when a module does not build, and its status.
+const DKMS: &str = "#!/bin/sh
+echo 'Error! Bad return status for module build on kernel: 99-lab (x86_64)' >&2
+echo 'Consult /var/lib/dkms/wl/6.30/build/make.log for more information.' >&2
+echo 'dkms autoinstall on 99-lab/x86_64 failed for wl(10)' >&2
+exit 11
+";
+
+#[tokio::test]
+async fn a_kernel_that_a_module_is_not_built_for_is_left_out_alone_and_the_hook_is_quoted() {
+    let app = |version: &str| Package::new("app", version);
+    let meta = |version: &str| Package::new("linux-image-lab", version);
+    let archive = Archive::with(&[app("1.0"), meta("98")]);
+    let system = System::with(&archive, &["app", "linux-image-lab"]);
+    system.write("etc/kernel/postinst.d/dkms", DKMS);
+    let program = run(Command::new("sh").args(["-c", "readlink -f $(command -v run-parts)"]));
+    fs::copy(program.trim(), system.root().join("bin/run-parts")).unwrap();
+    let dkms = system.root().join("etc/kernel/postinst.d/dkms");
+    fs::set_permissions(dkms, fs::Permissions::from_mode(0o755)).unwrap();
+    // As Debian's kernels have it.
+    let postinst = "run-parts --report --exit-on-error --arg=99-lab /etc/kernel/postinst.d";
+    archive.publish(&[
+        app("1.1"),
+        meta("99").field("Depends", "linux-image-99-lab"),
+        Package::new("linux-image-99-lab", "99-1").script("postinst", postinst),
+    ]);
+    let plan = staged(&system).await;
+    let reason = failed(apply(&system, &plan.id).await);
+    for words in ["/etc/kernel/postinst.d/dkms exited with return code 11", "failed for wl(10)"] {
+        assert!(reason.contains(words), "{reason}");
+    }
+    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+
+    let report = check(&system.layout).await.unwrap();
+    assert_eq!(report.plan.as_ref().map(changes).unwrap_or_default(), ["app 1.0 1.1"]);
+    let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, k.why.code.as_str())).collect();
+    assert_eq!(kept, [("linux-image-99-lab", "failed"), ("linux-image-lab", "needs")]);
+    let why = &report.kept_back[0].why.text;
+    assert!(why.contains("dkms exited with return code 11"), "{why}");
+}

@@ -1,0 +1,137 @@
+//! Stages: made whole or not at all, cleaned up, never taken from under a transaction.
+
+use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
+
+use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_executor::{
+    cycle::confirm::confirm,
+    packages::{run::transact, stage::stage},
+};
+use lockkeeper_host::layout::Layout;
+use lockkeeper_packages::apt::{
+    AptError,
+    plans::{self, Outcome, Way},
+    repository,
+};
+
+use super::{apply, archive::Package, files, plan, refused, staged, updated};
+
+#[tokio::test]
+async fn an_archive_that_lost_a_file_fails_staging_and_leaves_nothing() {
+    let (archive, system) = updated();
+    let plan = plan(&system).await;
+    archive.withdraw("beta");
+    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    assert_eq!(error.kind(), "apt");
+    assert!(error.to_string().contains("beta_1-1.1_amd64.deb"), "{error}");
+    assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
+    assert_eq!(
+        refused(apply(&system, &plan.id).await),
+        format!("plan {} is not staged", plan.id.short())
+    );
+}
+
+#[tokio::test]
+async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
+    let (archive, system) = updated();
+    let plan = plan(&system).await;
+    // The same size, other content.
+    let deb = archive.path().join("alpha_1.1_all.deb");
+    let bytes = fs::read(&deb).unwrap();
+    fs::write(&deb, bytes.iter().map(|byte| byte ^ 1).collect::<Vec<_>>()).unwrap();
+    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    assert!(error.to_string().contains("Hash Sum mismatch"), "{error}");
+    assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
+}
+
+#[tokio::test]
+async fn a_plan_that_is_unknown_or_edited_is_not_staged() {
+    let (_archive, system) = updated();
+    let unknown = PlanId::parse(&"0".repeat(64)).unwrap();
+    let error = stage(&system.layout, &unknown, WithoutWayBack::Allow).await.unwrap_err();
+    assert!(matches!(error, AptError::NoPlan(_)), "{error:?}");
+
+    let plan = plan(&system).await;
+    let path = system.layout.plan(&plan.id).join("plan.json");
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace("\"1.1\"", "\"9.9\"")).unwrap();
+    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
+}
+
+fn staged_plans(layout: &Layout) -> Vec<String> {
+    let mut ids: Vec<String> = plans::all(layout).unwrap().into_iter().map(String::from).collect();
+    ids.sort();
+    ids
+}
+
+#[tokio::test]
+async fn staging_removes_older_plans_but_not_one_that_is_being_applied() {
+    let (archive, system) = updated();
+    let layout = &system.layout;
+    let first = staged(&system).await;
+    archive.publish(&[Package::new("alpha", "1.2")]);
+    let second = staged(&system).await;
+    assert_eq!(staged_plans(layout), [second.id.as_str()]);
+
+    plans::count_attempts(layout, &second.id, Way::There, 1).unwrap();
+    archive.publish(&[Package::new("alpha", "1.3")]);
+    let third = staged(&system).await;
+    let mut both = [second.id.to_string(), third.id.to_string()];
+    both.sort();
+    assert_eq!(staged_plans(layout), both);
+    assert_ne!(first.id, second.id);
+
+    // It has ended, and once it is confirmed it goes.
+    assert_eq!(
+        transact(layout, &second.id, Way::There, Duration::ZERO).await.unwrap(),
+        Outcome::Complete
+    );
+    confirm(layout, &second.id).unwrap();
+    let fourth = staged(&system).await;
+    assert_eq!(staged_plans(layout), [fourth.id.as_str()]);
+}
+
+#[tokio::test]
+async fn staging_twice_is_the_same_as_once_and_a_plan_under_way_is_not_touched() {
+    let (_archive, system) = updated();
+    let layout = &system.layout;
+    let plan = staged(&system).await;
+    let deb = repository::deb_path(&layout.plan(&plan.id), &plan.packages[0]);
+    let inode = |path: &Path| fs::metadata(path).unwrap().ino();
+    let before = inode(&deb);
+    stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    assert_eq!(inode(&deb), before, "a good stage was downloaded again");
+
+    plans::count_attempts(layout, &plan.id, Way::There, 1).unwrap();
+    stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    assert_eq!(
+        plans::attempts(layout, &plan.id, Way::There).unwrap(),
+        1,
+        "the attempt was forgotten"
+    );
+    fs::remove_file(&deb).unwrap();
+    let error = stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    assert!(matches!(error, AptError::Busy(_)), "{error:?}");
+    assert!(matches!(confirm(layout, &plan.id), Err(AptError::Busy(_))));
+}
+
+#[tokio::test]
+async fn confirming_leaves_a_small_record() {
+    let (_archive, system) = updated();
+    let layout = &system.layout;
+    let plan = staged(&system).await;
+    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    for _ in 0..2 {
+        confirm(layout, &plan.id).unwrap();
+        let record = ["apply.log", "attempts.json", "chosen.json", "plan.json", "result.json"];
+        assert_eq!(files(&layout.plan(&plan.id)), record);
+    }
+    assert_eq!(
+        transact(layout, &plan.id, Way::There, Duration::ZERO).await.unwrap(),
+        Outcome::Complete
+    );
+    confirm(layout, &PlanId::parse(&"1".repeat(64)).unwrap()).unwrap();
+}

@@ -1,0 +1,82 @@
+//! Archives as Ubuntu has them: what is in the security archive is in the one for updates, too, byte for
+//! byte, and that one's source is named first.
+
+use std::fs;
+
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_config::settings::Packages;
+use lockkeeper_core::packages::choice::Origins;
+
+use super::{
+    archive::{Archive, Package},
+    changes, check_by,
+    system::System,
+};
+
+const NOBLE: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\n";
+
+fn archive(suite: &str, packages: &[Package]) -> Archive {
+    let says = [("Origin", "Ubuntu"), ("Label", "Ubuntu"), ("Suite", suite), ("Codename", "noble")];
+    Archive::that_says(&says, packages)
+}
+
+struct Ubuntu {
+    system: System,
+    _release: Archive,
+    updates: Archive,
+    security: Archive,
+}
+
+impl Ubuntu {
+    /// `fixed` has an update in both archives, `better` in one.
+    fn new() -> Self {
+        let old = ["fixed", "better"].map(|name| Package::new(name, "1.0"));
+        let release = archive("noble", &old);
+        let system = System::new(&release);
+        let config = system.read("etc/apt.conf").replace("APT::Default-Release \"stable\";", "");
+        system.write("etc/apt.conf", &config);
+        system.apt(&["update"]);
+        system.apt(&["install", "fixed", "better"]);
+        let updates =
+            archive("noble-updates", &["fixed", "better"].map(|name| Package::new(name, "1.1")));
+        let security = archive("noble-security", &[]);
+        system.write("etc/apt/sources.list", &(release.source() + &updates.source()));
+        fs::write(system.root().join("etc/apt/trusted.gpg.d/updates.gpg"), updates.key()).unwrap();
+        system.add("security", &security);
+        system.write("etc/os-release", NOBLE);
+        Self { system, _release: release, updates, security }
+    }
+
+    async fn with(&self, origins: Origins) -> CheckReport {
+        let wanted = |packages: &mut Packages| packages.origins = origins;
+        check_by(&self.system.layout, wanted).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn every_security_update_is_taken_though_another_archive_has_the_same_file() {
+    let ubuntu = Ubuntu::new();
+    let file = "fixed_1.1_all.deb";
+    fs::copy(ubuntu.updates.path().join(file), ubuntu.security.path().join(file)).unwrap();
+    ubuntu.security.index(&[]);
+    // As `rebootctl migrate unattended-upgrades` writes Ubuntu's own settings.
+    let migrated = ["o=${distro_id},a=${codename}", "o=${distro_id},a=${codename}-security"];
+    let migrated = Origins::Patterns(migrated.map(str::to_owned).into());
+    for origins in [Origins::Security, migrated.clone()] {
+        let report = ubuntu.with(origins.clone()).await;
+        let plan = report.plan.unwrap_or_else(|| panic!("{origins:?}: {:?}", report.kept_back));
+        assert_eq!(changes(&plan), ["fixed 1.0 1.1"], "{origins:?}");
+        let kept: Vec<_> =
+            report.kept_back.iter().map(|kept| (&*kept.name, kept.why.code.as_str())).collect();
+        assert_eq!(kept, [("better", "origin")]);
+    }
+    // Other bytes under the same version are not what was wanted.
+    Package::new("fixed", "1.1")
+        .file("usr/share/fixed/version", b"9.9")
+        .build(ubuntu.security.path());
+    ubuntu.security.index(&[]);
+    let report = ubuntu.with(migrated).await;
+    assert_eq!(report.plan, None);
+    let fixed = report.kept_back.iter().find(|kept| kept.name == "fixed").unwrap();
+    assert!(fixed.why.text.contains("as another file"), "{fixed:?}");
+}

@@ -1,0 +1,105 @@
+//! Somebody upgrades the system to the next release of its distribution, step by step.
+
+use jiff::Timestamp;
+use lockkeeper_api::executor::CheckReport;
+use lockkeeper_core::packages::choice::{Code, Origins};
+use lockkeeper_host::os_release;
+use lockkeeper_packages::apt::upgrade;
+
+use super::{
+    archive::{Archive, Package},
+    changes, check_by,
+    system::System,
+};
+
+const BOOKWORM: &str = "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n";
+const TRIXIE: &str = "ID=debian\nVERSION_ID=13\nVERSION_CODENAME=trixie\n";
+
+fn archive(codename: &str, version: &str, packages: &[Package]) -> Archive {
+    let says =
+        [("Origin", "Debian"), ("Suite", "stable"), ("Codename", codename), ("Version", version)];
+    Archive::that_says(&says, packages)
+}
+
+fn all(version: &str) -> [Package; 3] {
+    ["base", "lib", "own"].map(|name| Package::new(name, version))
+}
+
+/// What is planned, and the sentence of what is too new.
+async fn found(system: &System, origins: Origins) -> (Vec<String>, String) {
+    let report = check_by(&system.layout, |packages| packages.origins = origins).await.unwrap();
+    let CheckReport { plan, kept_back, .. } = report;
+    let mut too_new = kept_back.into_iter().filter(|kept| kept.why.code == Code::NewRelease);
+    let text = too_new.next().map(|kept| kept.why.text).unwrap_or_default();
+    (plan.as_ref().map(changes).unwrap_or_default(), text)
+}
+
+#[tokio::test]
+async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
+    let old = archive("bookworm", "12.4", &all("1.0"));
+    let system = System::with(&old, &["base", "lib", "own"]);
+    system.write("etc/os-release", BOOKWORM);
+    old.publish(&[Package::new("base", "1.1")]);
+    assert_eq!(found(&system, Origins::All).await.0, ["base 1.0 1.1"], "as always");
+
+    // The sources are changed; the security archive of the old release is left in them.
+    let new = archive("trixie", "13.0", &all("2.0"));
+    let security = archive("bookworm-security", "12", &[Package::new("lib", "1.1")]);
+    system.write("etc/apt/sources.list", "");
+    system.add("new", &new);
+    system.add("security", &security);
+    for os_release in [BOOKWORM, TRIXIE] {
+        system.write("etc/os-release", os_release);
+        for origins in [Origins::All, Origins::Distribution, Origins::Security] {
+            let (planned, why) = found(&system, origins.clone()).await;
+            assert_eq!(planned, ["lib 1.0 1.1"], "{origins:?} {os_release}");
+            assert!(why.contains("from bookworm to trixie"), "{why}");
+            assert!(why.contains("`rebootctl allow trixie`"), "{why}");
+        }
+    }
+    // What only `full-upgrade` would take waits, too, and so does what is on hold.
+    system.mark(&["hold", "base", "lib", "own"]);
+    let (planned, why) = found(&system, Origins::All).await;
+    assert!(planned.is_empty() && why.contains("trixie"), "{planned:?} {why}");
+    system.mark(&["unhold", "base", "lib", "own"]);
+
+    // Half of it is not all.
+    system.apt(&["update"]);
+    system.apt(&["install", "base"]);
+    assert_eq!(found(&system, Origins::All).await.0, ["lib 1.0 1.1"]);
+    system.apt(&["dist-upgrade"]);
+    assert_eq!(found(&system, Origins::All).await, (Vec::new(), String::new()));
+    new.publish(&[Package::new("own", "2.1")]);
+    assert_eq!(found(&system, Origins::Distribution).await.0, ["own 2.0 2.1"]);
+}
+
+#[tokio::test]
+async fn who_says_that_the_upgrade_is_done_has_the_rest_of_it() {
+    let old = archive("bookworm", "12.4", &all("1.0"));
+    let system = System::with(&old, &["base", "lib", "own"]);
+    system.write("etc/os-release", BOOKWORM);
+    let new = archive("trixie", "13.0", &all("2.0"));
+    system.write("etc/apt/sources.list", "");
+    system.add("new", &new);
+    // Nobody has looked before.
+    let (planned, why) = found(&system, Origins::All).await;
+    assert!(planned.is_empty() && why.contains("no longer bookworm"), "{planned:?} {why}");
+    let layout = &system.layout;
+    let done = || {
+        let mut memory = upgrade::recall(layout).unwrap().unwrap();
+        let said = memory.confirm(
+            "trixie",
+            "anna",
+            Timestamp::UNIX_EPOCH,
+            &os_release::distribution(layout),
+        );
+        upgrade::remember(layout, &memory).unwrap();
+        said
+    };
+    assert!(done().unwrap_err().contains("still is bookworm"));
+    system.write("etc/os-release", TRIXIE);
+    assert_eq!(done(), Ok(true));
+    let (planned, why) = found(&system, Origins::Distribution).await;
+    assert_eq!(planned, ["base 1.0 2.0", "lib 1.0 2.0", "own 1.0 2.0"]);
+    assert_eq!((why, done()), (String::new(), Ok(false)));
+}

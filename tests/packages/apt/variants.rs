@@ -1,0 +1,150 @@
+//! A system that is configured for the CPU variant `amd64v3`. apt before 3.1 ignores the setting
+//! and takes the plain builds; `make test-next` runs these tests with an apt that knows variants.
+
+use std::{fs, process::Command};
+
+use lockkeeper_api::executor::{ApplyReport, UndoReport};
+use lockkeeper_config::settings::{Packages, Settings};
+use lockkeeper_core::packages::{canary::Ripe, choice::Origins, deb_version};
+use lockkeeper_executor::{Rules, packages};
+use lockkeeper_packages::package_manager;
+use tempfile::TempDir;
+
+use super::{
+    apply,
+    archive::{Archive, Package, open_dir, run},
+    changes, check, staged,
+    system::System,
+    undo,
+};
+
+/// The build that this apt takes once the variant is enabled.
+pub fn preferred_build() -> &'static str {
+    let version = run(Command::new("apt-get").arg("--version"));
+    let version = version.split_whitespace().nth(1).unwrap();
+    if deb_version::compare(version, "3.1").is_ge() { "amd64v3" } else { "amd64" }
+}
+
+pub fn enable_variant(system: &System) {
+    system.write("varianttable", "amd64v3 amd64 avx,avx2\n");
+    let config = format!(
+        "APT::Architecture-Variants \"amd64v3\";\nDir::dpkg::varianttable \"{}\";\n",
+        system.root().join("varianttable").display()
+    );
+    system.write("etc/apt/apt.conf.d/variants", &config);
+}
+
+/// A system, and an archive that has each package in both builds.
+struct Lab {
+    system: System,
+    archive: TempDir,
+    /// The Release file's `Architectures`. If it names the variant, apt skips the plain builds.
+    architectures: &'static str,
+    _empty: Archive,
+}
+
+impl Lab {
+    /// `plain` was installed before the variant was enabled, and `fast` afterwards.
+    fn new(architectures: &'static str) -> Self {
+        let empty = Archive::with(&[]);
+        let lab =
+            Self { system: System::new(&empty), archive: open_dir(), architectures, _empty: empty };
+        let source =
+            format!("deb [trusted=yes] file:{} stable main\n", lab.archive.path().display());
+        lab.system.write("etc/apt/sources.list", &source);
+        lab.publish(&["fast", "plain"], "1:1.0");
+        lab.system.apt(&["update"]);
+        lab.system.apt(&["install", "plain"]);
+        enable_variant(&lab.system);
+        lab.system.apt(&["update"]);
+        lab.system.apt(&["install", "fast"]);
+        lab
+    }
+
+    fn publish(&self, names: &[&str], version: &str) {
+        let top = self.archive.path();
+        let ftparchive =
+            |args: &[&str]| run(Command::new("apt-ftparchive").args(args).current_dir(top));
+        for build in ["amd64", "amd64v3"] {
+            let directory = format!("dists/stable/main/binary-{build}");
+            fs::create_dir_all(top.join(&directory)).unwrap();
+            for name in names {
+                let mut package = Package::new(name, version)
+                    .arch("amd64")
+                    .file(&format!("usr/share/{name}/build"), build.as_bytes());
+                if build != "amd64" {
+                    package = package.field("Architecture-Variant", build);
+                }
+                package.build(&top.join(&directory));
+            }
+            let index = ftparchive(&["packages", &directory]);
+            fs::write(top.join(&directory).join("Packages"), index).unwrap();
+        }
+        let release = top.join("dists/stable/Release");
+        let _ = fs::remove_file(&release);
+        let fields = format!("Origin: Lab\nSuite: stable\nArchitectures: {}\n", self.architectures);
+        fs::write(release, fields + &ftparchive(&["release", "dists/stable"])).unwrap();
+    }
+
+    /// Version and build of `fast` and of `plain`, by their files.
+    fn installed(&self) -> [String; 2] {
+        let read = |name: &str, file: &str| self.system.read(&format!("usr/share/{name}/{file}"));
+        ["fast", "plain"].map(|name| format!("{} {}", read(name, "version"), read(name, "build")))
+    }
+}
+
+#[tokio::test]
+async fn an_update_installs_the_variant_and_a_rollback_restores_the_builds_that_ran() {
+    let build = preferred_build();
+    for architectures in ["amd64 amd64v3", "amd64"] {
+        let lab = Lab::new(architectures);
+        let before = [format!("1:1.0 {build}"), "1:1.0 amd64".to_owned()];
+        assert_eq!(lab.installed(), before);
+        lab.publish(&["fast", "plain"], "1:2.0");
+        let plan = staged(&lab.system).await;
+        assert_eq!(changes(&plan), ["fast 1:1.0 1:2.0", "plain 1:1.0 1:2.0"]);
+        assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
+        assert_eq!(lab.installed(), [format!("1:2.0 {build}"), format!("1:2.0 {build}")]);
+        assert_eq!(check(&lab.system.layout).await.unwrap().plan, None);
+        assert_eq!(undo(&lab.system, &plan.id).await, UndoReport::Undone);
+        assert_eq!(lab.installed(), before, "{architectures}");
+    }
+}
+
+#[tokio::test]
+async fn another_build_of_the_installed_version_is_neither_planned_nor_kept_back() {
+    let lab = Lab::new("amd64 amd64v3");
+    for mark in ["hold", "unhold"] {
+        lab.system.mark(&[mark, "plain"]);
+        let report = check(&lab.system.layout).await.unwrap();
+        assert_eq!((report.plan, report.kept_back), (None, Vec::new()), "{mark}");
+    }
+    lab.publish(&["fast"], "1:2.0");
+    let plan = staged(&lab.system).await;
+    assert_eq!(changes(&plan), ["fast 1:1.0 1:2.0"]);
+    assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(lab.installed()[1], "1:1.0 amd64");
+}
+
+#[tokio::test]
+async fn a_follower_takes_the_version_that_its_canary_has_in_a_variant() {
+    let (canary, follower) = (Lab::new("amd64 amd64v3"), Lab::new("amd64 amd64v3"));
+    canary.publish(&["fast"], "1:2.0");
+    let plan = staged(&canary.system).await;
+    assert_eq!(apply(&canary.system, &plan.id).await, ApplyReport::Applied);
+    let verified = package_manager::of(&canary.system.layout).unwrap().installed().await.unwrap();
+    let allowed = verified.into_iter().map(|(package, version)| (package, [version].into()));
+    let ripe = Ripe { allowed: allowed.collect(), ..Ripe::default() };
+    follower.publish(&["fast", "plain"], "1:2.0");
+    let defaults = Settings::default();
+    let rules = Rules {
+        packages: Packages { origins: Origins::All, ..defaults.packages },
+        follow: Some("canary".to_owned()),
+        choice: "of the test".to_owned(),
+        containers: defaults.containers,
+        channel: None,
+        download: defaults.download,
+    };
+    let report = packages::check::check(&follower.system.layout, &rules, Some(ripe), None).await;
+    assert_eq!(changes(&report.unwrap().plan.unwrap()), ["fast 1:1.0 1:2.0"]);
+}

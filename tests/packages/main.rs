@@ -1,0 +1,9 @@
+//! Tests that need root: they run apt and dnf, mount file systems and change the root directory.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod apt;
+mod dnf;
+mod stale;
+
+// Helpers that several of them share.
+mod checking;

@@ -1,0 +1,108 @@
+//! What the compiler cannot check of the structure: the core is pure, the executor has no network client, files
+//! are short and do not use each other in a circle, and ARCHITECTURE.md lists every crate.
+#![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
+
+mod imports;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// What decisions may not touch.
+const IMPURE: &[&str] = &[
+    "std::fs",
+    "std::net",
+    "std::process",
+    "std::env",
+    "std::thread",
+    "std::io",
+    "SystemTime",
+    "Instant",
+    "Timestamp::now",
+    "tokio",
+    "async fn",
+];
+
+/// A longer file usually has two jobs.
+const LONGEST: usize = 600;
+
+fn sources(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    entries.fold(Vec::new(), |mut found, path| {
+        if path.is_dir() {
+            found.extend(sources(&path));
+        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            found.push(path);
+        }
+        found
+    })
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+/// The module that a file holds.
+fn module(path: &Path) -> imports::Name {
+    let inside = path.strip_prefix(root()).unwrap().with_extension("");
+    let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
+    words.filter(|word| word != "mod" && word != "lib").collect()
+}
+
+/// The code of a file, without its comments.
+fn code(path: &Path) -> String {
+    let text = fs::read_to_string(path).unwrap();
+    let lines = text.lines().map(|line| line.split("//").next().unwrap_or_default());
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn every_crate_is_in_the_overview() {
+    let overview = fs::read_to_string(root().join("../ARCHITECTURE.md")).unwrap();
+    for entry in fs::read_dir(root()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(overview.contains(&format!("\n| `{name}` |")), "ARCHITECTURE.md lacks {name}");
+    }
+}
+
+/// A linked crate leaves the paths of its source files in a program, for panic messages.
+#[test]
+fn the_executor_links_no_network_client() {
+    let executor = fs::read(env!("CARGO_BIN_EXE_lockkeeper-executor")).unwrap();
+    let agent = fs::read(env!("CARGO_BIN_EXE_lockkeeperd")).unwrap();
+    for name in ["reqwest", "rustls", "tokio-rustls", "hyper-rustls", "h2", "tonic", "etcd-client"]
+    {
+        let source = regex::bytes::Regex::new(&format!(r"/{name}-[0-9.]+/src/")).unwrap();
+        assert!(source.is_match(&agent), "the agent links {name}, so the search is broken");
+        assert!(!source.is_match(&executor), "the executor links {name}");
+    }
+}
+
+#[test]
+fn no_files_use_each_other_in_a_circle() {
+    let tests = regex::Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod [a-z]+ \{").unwrap();
+    let without_tests = |path: &Path| tests.split(&code(path)).next().unwrap().to_owned();
+    let files = sources(&root()).iter().map(|path| (module(path), without_tests(path))).collect();
+    let graph = imports::graph(&files);
+    assert!(graph.values().flatten().count() > graph.len(), "hardly any import was understood");
+    assert_eq!(imports::circle(graph), None, "move what they share to a file of its own");
+}
+
+#[test]
+fn core_is_pure() {
+    for path in sources(&root().join("core")) {
+        let code = code(&path);
+        for word in IMPURE {
+            assert!(!code.contains(word), "{}: core may not use {word}", path.display());
+        }
+    }
+}
+
+#[test]
+fn files_stay_readable() {
+    for path in sources(&root()) {
+        let lines = fs::read_to_string(&path).unwrap().lines().count();
+        assert!(lines <= LONGEST, "{} has {lines} lines", path.display());
+    }
+}

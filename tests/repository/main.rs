@@ -1,0 +1,9 @@
+//! Checks of the repository itself: its structure, documents, units and scripts.
+
+mod architecture;
+mod crates;
+mod documents;
+mod manual;
+mod release;
+mod rust_version;
+mod units;

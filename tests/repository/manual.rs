@@ -1,0 +1,212 @@
+//! The manual pages and the completions are made of the programs themselves and of the shipped files.
+//! `BLESS=1 cargo test --test repository manual::` writes them.
+#![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "asks the environment whether to write, and runs our programs"
+)]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use clap::CommandFactory;
+use clap_complete::{Shell, generate};
+use clap_mangen::Man;
+use lockkeeper_rebootctl::Args;
+use roff::{Roff, bold, roman};
+
+const PAGES: &str = "docs/man";
+/// The three shells, and where Debian's packages of them look for what others bring.
+const COMPLETIONS: [(Shell, &str); 3] = [
+    (Shell::Bash, "usr/share/bash-completion/completions/rebootctl"),
+    (Shell::Zsh, "usr/share/zsh/vendor-completions/_rebootctl"),
+    (Shell::Fish, "usr/share/fish/vendor_completions.d/rebootctl.fish"),
+];
+/// What `rebootctl` ends with (`cli::error`).
+const CODES: [(&str, &str); 7] = [
+    ("0", "Done."),
+    ("1", "Failed, or refused with a reason."),
+    ("2", "The command line is wrong."),
+    ("3", "The configuration has errors."),
+    ("4", "The agent cannot be reached."),
+    ("5", "The lock store cannot be reached, or is not one."),
+    ("6", "rebootctl doctor found trouble."),
+];
+
+fn tree() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Compares a file with what it is to be, or writes it.
+fn is_current(path: &Path, wanted: &[u8]) {
+    if std::env::var_os("BLESS").is_some() {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, wanted).unwrap();
+    }
+    let found = fs::read(path).unwrap_or_default();
+    let same = found == wanted;
+    assert!(same, "{}: run `BLESS=1 cargo test --test repository manual::`", path.display());
+}
+
+fn rebootctl() -> clap::Command {
+    let mut command = Args::command();
+    command.build();
+    command
+}
+
+/// The page of a command and those of all below it, by file name.
+fn pages(command: &clap::Command, name: &str, found: &mut BTreeMap<String, Vec<u8>>) {
+    let below: Vec<_> = command
+        .get_subcommands()
+        .filter(|sub| !sub.is_hide_set() && sub.get_name() != "help")
+        .collect();
+    let mut page = Vec::new();
+    let man = Man::new(command.clone().display_name(name.to_owned()))
+        .title(name.to_uppercase())
+        .manual("lockkeeper")
+        .source(format!("lockkeeper {}", env!("CARGO_PKG_VERSION")));
+    man.render_title(&mut page).unwrap();
+    man.render_name_section(&mut page).unwrap();
+    man.render_synopsis_section(&mut page).unwrap();
+    man.render_description_section(&mut page).unwrap();
+    if command.get_arguments().any(|argument| !argument.is_hide_set()) {
+        man.render_options_section(&mut page).unwrap();
+    }
+    if !below.is_empty() {
+        man.render_subcommands_section(&mut page).unwrap();
+    }
+    page.extend(ending(name).to_roff().into_bytes());
+    found.insert(format!("{name}.1"), page);
+    for sub in below {
+        pages(sub, &format!("{name}-{}", sub.get_name()), found);
+    }
+}
+
+/// What clap knows nothing of.
+fn ending(name: &str) -> Roff {
+    let mut roff = Roff::new();
+    roff.control("SH", ["EXIT STATUS"]);
+    for (code, meaning) in CODES {
+        roff.control("TP", []).text([bold(code)]).text([roman(meaning)]);
+    }
+    let parent = name.rsplit_once('-').map_or("lockkeeperd", |(parent, _)| parent);
+    let section = if parent == "lockkeeperd" { "(8), " } else { "(1), " };
+    roff.control("SH", ["SEE ALSO"]).text([
+        bold(parent),
+        roman(section),
+        bold("lockkeeper.toml"),
+        roman("(5), /usr/share/doc/lockkeeper/docs"),
+    ]);
+    roff
+}
+
+#[test]
+fn each_command_has_its_page() {
+    let mut wanted = BTreeMap::new();
+    pages(&rebootctl(), "rebootctl", &mut wanted);
+    assert!(wanted.contains_key("rebootctl-channel-add.1"), "{:?}", wanted.keys());
+    for (name, page) in &wanted {
+        is_current(&tree().join(PAGES).join(name), page);
+    }
+    let entries = fs::read_dir(tree().join(PAGES)).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let found: BTreeSet<_> = names.filter(|name| name.starts_with("rebootctl")).collect();
+    assert_eq!(found, wanted.into_keys().collect(), "of commands that are no more");
+}
+
+#[test]
+fn the_shells_complete_what_the_program_takes() {
+    for (shell, place) in COMPLETIONS {
+        let mut script = Vec::new();
+        generate(shell, &mut rebootctl(), "rebootctl", &mut script);
+        is_current(&tree().join("units").join(place), &script);
+    }
+}
+
+/// The shipped files say what each key means, and other tests that they say what is built in.
+#[test]
+fn the_pages_of_the_configuration_have_the_shipped_files() {
+    for (page, shipped, installed, what, reader) in [
+        (
+            "lockkeeper.toml.5",
+            "units/lockkeeper.toml",
+            "/etc/lockkeeper/lockkeeper.toml",
+            "configuration of lockkeeper",
+            "lockkeeperd",
+        ),
+        (
+            "lockkeeper-hub.toml.5",
+            "units/hub/usr/share/lockkeeper-hub/hub.toml",
+            "/etc/lockkeeper-hub/hub.toml",
+            "configuration of lockkeeper's hub",
+            "lockkeeper-hub",
+        ),
+    ] {
+        let name = page.trim_end_matches(".5");
+        let source = format!("lockkeeper {}", env!("CARGO_PKG_VERSION"));
+        let mut roff = Roff::new();
+        roff.control("TH", [&*name.to_uppercase(), "5", "", &*source, "lockkeeper"]);
+        roff.control("SH", ["NAME"]).text([roman(format!("{name} - {what}"))]);
+        roff.control("SH", ["SYNOPSIS"]).text([bold(installed)]);
+        if reader == "lockkeeperd" {
+            roff.control("SH", ["DESCRIPTION"]).text([roman(
+                "Keys that do not exist are refused, and the files are read in this order, \
+                 of which a later one is stronger: /usr/lib/lockkeeper/lockkeeper.toml, \
+                 /etc/lockkeeper/lockkeeper.toml, and the drop-ins *.toml of \
+                 /usr/lib/lockkeeper/conf.d, /etc/lockkeeper/conf.d and /run/lockkeeper/conf.d by \
+                 their names. systemctl reload lockkeeperd takes changes over.",
+            )]);
+        }
+        roff.control("SH", ["WHAT IS SHIPPED"]).control("EX", []);
+        for line in fs::read_to_string(tree().join(shipped)).unwrap().lines() {
+            roff.text([roman(line)]);
+        }
+        roff.control("EE", []);
+        roff.control("SH", ["SEE ALSO"]).text([
+            bold(reader),
+            roman("(8), "),
+            bold("rebootctl"),
+            roman("(1), /usr/share/doc/lockkeeper/docs"),
+        ]);
+        is_current(&tree().join(PAGES).join(page), roff.to_roff().as_bytes());
+    }
+}
+
+/// The pages of the services are written by hand.
+#[test]
+fn the_pages_of_the_services_know_each_option() {
+    for (program, page) in [
+        (env!("CARGO_BIN_EXE_lockkeeperd"), "lockkeeperd.8"),
+        (env!("CARGO_BIN_EXE_lockkeeper-hub"), "lockkeeper-hub.8"),
+    ] {
+        let help = Command::new(program).arg("--help").output().unwrap();
+        let help = String::from_utf8(help.stdout).unwrap();
+        let words = help.split(|c: char| c.is_whitespace() || c == ',');
+        let options: BTreeSet<_> = words.filter(|word| word.starts_with("--")).collect();
+        assert!(options.len() >= 3, "{help}");
+        let page = fs::read_to_string(tree().join(PAGES).join(page)).unwrap().replace('\\', "");
+        let missing: Vec<_> = options.into_iter().filter(|option| !page.contains(option)).collect();
+        assert_eq!(missing, [""; 0], "{page}");
+    }
+}
+
+/// groff complains of what it does not know.
+#[test]
+fn every_page_can_be_read() {
+    let entries = fs::read_dir(tree().join(PAGES)).unwrap();
+    let pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+    assert!(pages.len() > 40, "{pages:?}");
+    for page in pages {
+        let output = Command::new("groff")
+            .args(["-Kutf8", "-man", "-Tutf8", "-ww", "-z"])
+            .arg(&page)
+            .output()
+            .expect("groff (see `make deps`)");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && said.is_empty(), "{}: {said}", page.display());
+    }
+}

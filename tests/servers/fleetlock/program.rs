@@ -1,0 +1,276 @@
+//! The program itself.
+#![expect(clippy::disallowed_methods, reason = "runs the program")]
+
+use std::{
+    io::{BufRead as _, BufReader},
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use support::wait::eventually;
+
+use super::wire::{HEADER, ask, body, connect, host, lock, once, request, unlock};
+
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
+
+/// A running hub with the URLs of its lock and its page; it dies with this value.
+pub struct Running(Child, pub String, pub String);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Running {
+    pub fn reload(&self) {
+        kill_process(Pid::from_child(&self.0), Signal::HUP).unwrap();
+    }
+}
+
+pub fn start(config: &Path) -> Running {
+    try_start(config).unwrap()
+}
+
+/// The hub, or its log if it exits instead of serving.
+fn try_start(config: &Path) -> Result<Running, String> {
+    // A file that may not grow is an error here, and no signal that ends the program.
+    let mut child = Command::new("/bin/sh")
+        .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", PROGRAM])
+        .arg("--config")
+        .arg(config)
+        .env_clear()
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let (mut page, mut log) = (String::new(), String::new());
+    let url = lines.find_map(|line| {
+        let line = line.unwrap();
+        log.extend([&line, "\n"]);
+        page.extend(line.split_once("serving the page at ").map(|(_, at)| format!("http://{at}")));
+        line.split_once("serving FleetLock at ").map(|(_, at)| format!("http://{at}"))
+    });
+    // Somebody has to read on, or the program would wait.
+    std::thread::spawn(move || lines.for_each(drop));
+    let hub = Running(child, url.unwrap_or_default(), page);
+    if hub.1.is_empty() { Err(log) } else { Ok(hub) }
+}
+
+pub fn config(dir: &Path, more: &str) -> std::path::PathBuf {
+    let path = dir.join("hub.toml");
+    let database = dir.join("slots.redb");
+    let text = format!(
+        "listen = \"127.0.0.1:0\"\nstore = \"embedded\"\n{more}\n[embedded]\npath = \"{}\"\n",
+        database.display()
+    );
+    std::fs::write(&path, text).unwrap();
+    path
+}
+
+#[tokio::test]
+async fn it_serves_ends_when_told_to_and_remembers() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path(), "[groups]\nweb = 2");
+    let mut hub = start(&config);
+    assert_eq!(lock(&hub.1, "a", "web").await.status, 200);
+    assert_eq!(lock(&hub.1, "b", "web").await.status, 200);
+    assert_eq!(lock(&hub.1, "c", "web").await.status, 423);
+    let mut kept = connect(&hub.1).await;
+    let again = request("POST", "/v1/pre-reboot", HEADER, &body("a", "web"));
+    assert_eq!(ask(&mut kept, &again).await.status, 200);
+    kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
+    assert!(hub.0.wait().unwrap().success(), "an idle connection does not hold it up");
+    assert!(tokio::net::TcpStream::connect(host(&hub.1)).await.is_err());
+    let hub = start(&config);
+    assert_eq!(lock(&hub.1, "a", "web").await.status, 200, "it holds it still");
+    assert_eq!(
+        lock(&hub.1, "d", "web").await.problem().1,
+        "all 2 slot(s) are taken, by a, b; 1 node is before you"
+    );
+    unlock(&hub.1, "a", "web").await;
+    assert_eq!(lock(&hub.1, "d", "web").await.kind(), "failed_lock_queued");
+    assert_eq!(lock(&hub.1, "c", "web").await.status, 200);
+}
+
+/// How far files may grow for this process: a full disk, and room again.
+fn may_write(hub: &Running, room: bool) {
+    let pid = Pid::from_child(&hub.0);
+    let maximum = getrlimit(Resource::Fsize).maximum;
+    let current = if room { maximum } else { Some(0) };
+    prlimit(Some(pid), Resource::Fsize, Rlimit { current, maximum }).unwrap();
+}
+
+#[tokio::test]
+async fn a_disk_that_was_full_is_told_and_the_hub_goes_on_when_there_is_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = start(&config(dir.path(), ""));
+    let health = async || once(&hub.1, &request("GET", "/healthz", "", "")).await.status;
+    assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
+    may_write(&hub, false);
+    assert_eq!(unlock(&hub.1, "a", "g").await.kind(), "store_unreachable");
+    assert_eq!(lock(&hub.1, "b", "g").await.status, 503);
+    assert_eq!(health().await, 503, "a monitor sees it");
+    may_write(&hub, true);
+    assert_eq!(health().await, 200);
+    assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "a has its slot still");
+    assert_eq!(unlock(&hub.1, "a", "g").await.status, 200);
+    assert_eq!(lock(&hub.1, "b", "g").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_damaged_store_is_named_with_what_to_do() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path(), "");
+    let mut hub = start(&config);
+    assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
+    kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
+    assert!(hub.0.wait().unwrap().success());
+    let file = dir.path().join("slots.redb");
+    let whole = std::fs::read(&file).unwrap();
+    let mut zeroed = whole.clone();
+    zeroed[4096..].fill(0);
+    for damaged in [&whole[..40_000], &zeroed, b"not a database"] {
+        std::fs::write(&file, damaged).unwrap();
+        let output = Command::new(PROGRAM).arg("--config").arg(&config).env_clear().output();
+        let output = output.unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success());
+        let sentence = format!("cannot open {}: it is damaged. Put back a copy", file.display());
+        assert!(said.contains(&sentence), "{said}");
+        assert!(std::fs::read(&file).unwrap() == damaged, "the file was changed");
+    }
+}
+
+/// Rewrites the store's last commit in one phase, as version 0.1 commits. Returns the file as a crash leaves it.
+fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
+    use redb::ReadableTable as _;
+    let groups = redb::TableDefinition::<&str, &[u8]>::new("groups");
+    let database = redb::Database::open(file).unwrap();
+    let write = database.begin_write().unwrap();
+    let group = write.open_table(groups).unwrap().get("g").unwrap().unwrap().value().to_vec();
+    write.delete_table(groups).unwrap();
+    write.commit().unwrap();
+    let write = database.begin_write().unwrap();
+    write.open_table(groups).unwrap().insert("g", group.as_slice()).unwrap();
+    write.commit().unwrap();
+    std::fs::read(file).unwrap()
+}
+
+/// Whether the hub starts. If it does not, it must have named the damage.
+fn starts(config: &Path) -> Option<Running> {
+    try_start(config)
+        .inspect_err(|log| assert!(log.contains("it is damaged. Put back a copy"), "{log}"))
+        .ok()
+}
+
+#[tokio::test]
+async fn a_store_with_a_zeroed_page_is_refused_untouched_or_still_knows_its_holder() {
+    const PAGE: usize = 4096;
+    let dir = tempfile::tempdir().unwrap();
+    let (config, file) = (config(dir.path(), ""), dir.path().join("slots.redb"));
+    let mut hub = start(&config);
+    assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
+    let crashed = std::fs::read(&file).unwrap();
+    kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
+    assert!(hub.0.wait().unwrap().success());
+    let stopped = std::fs::read(&file).unwrap();
+    for (state, whole) in
+        [("crashed", crashed), ("stopped", stopped), ("0.1", crashed_in_version_0_1(&file))]
+    {
+        std::fs::write(&file, &whole).unwrap();
+        assert_eq!(lock(&start(&config).1, "b", "g").await.status, 423, "{state}");
+        // Only the pages of our tables: most of the file is unused.
+        let has = |page: &[u8], word: &[u8]| page.windows(word.len()).any(|found| found == word);
+        let of_tables = |(_, page): &(usize, &[u8])| has(page, b"groups") || has(page, b"holders");
+        let mut refused = 0;
+        for (number, _) in whole.chunks(PAGE).enumerate().filter(of_tables) {
+            for start in [0, 64] {
+                let mut damaged = whole.clone();
+                damaged[number * PAGE + start..(number + 1) * PAGE].fill(0);
+                std::fs::write(&file, &damaged).unwrap();
+                if let Some(hub) = starts(&config) {
+                    assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "{state}, page {number}");
+                } else {
+                    assert!(
+                        std::fs::read(&file).unwrap() == damaged,
+                        "{state}, page {number}: changed"
+                    );
+                    refused += 1;
+                }
+            }
+        }
+        assert!(refused > 0, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn a_group_that_the_configuration_names_no_longer_has_one_slot() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = start(&config(dir.path(), "[groups]\nweb = 2"));
+    assert_eq!(lock(&hub.1, "a", "web").await.status, 200);
+    drop(hub);
+    let hub = start(&config(dir.path(), ""));
+    assert_eq!(lock(&hub.1, "b", "web").await.status, 423);
+}
+
+#[tokio::test]
+async fn a_reload_takes_new_tokens_and_keeps_the_old_ones_when_the_file_is_bad() {
+    let dir = tempfile::tempdir().unwrap();
+    let tokens = dir.path().join("tokens");
+    std::fs::write(&tokens, "the-first-token-1\n").unwrap();
+    let config = config(dir.path(), &format!("[auth]\ntoken_file = \"{}\"", tokens.display()));
+    let hub = start(&config);
+    let with = |token: &str| {
+        let head = format!("{HEADER}Authorization: Bearer {token}\r\n");
+        request("POST", "/v1/steady-state", &head, &body("a", "g"))
+    };
+    let admits = async |token: &str| once(&hub.1, &with(token)).await.status == 200;
+    let mut kept = connect(&hub.1).await;
+    assert_eq!(ask(&mut kept, &with("the-first-token-1")).await.status, 200);
+    assert!(admits("the-first-token-1").await);
+    std::fs::write(&tokens, "short\n").unwrap();
+    hub.reload();
+    assert!(admits("the-first-token-1").await);
+    std::fs::write(&tokens, "the-second-token-2\n").unwrap();
+    hub.reload();
+    eventually("the new token is known", || async {
+        admits("the-second-token-2").await.then_some(())
+    })
+    .await;
+    assert!(!admits("the-first-token-1").await);
+    assert_eq!(
+        ask(&mut kept, &with("the-second-token-2")).await.status,
+        200,
+        "on an open connection"
+    );
+    assert_eq!(
+        ask(&mut kept, &with("the-first-token-1")).await.status,
+        401,
+        "on an open connection"
+    );
+}
+
+#[test]
+fn a_configuration_can_be_tried_and_a_bad_one_ends_with_3() {
+    let dir = tempfile::tempdir().unwrap();
+    let try_it = |config: &Path, also: &[&str]| {
+        let output =
+            Command::new(PROGRAM).arg("--config").arg(config).args(also).env_clear().output();
+        let output = output.unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    let good = config(dir.path(), "");
+    assert_eq!(try_it(&good, &["--check-config"]).0, Some(0));
+    let bad = dir.path().join("bad.toml");
+    std::fs::write(&bad, "listen = 1\nmore = 2\n").unwrap();
+    for also in [&["--check-config"][..], &[]] {
+        let (code, said) = try_it(&bad, also);
+        assert_eq!((code, said.lines().count()), (Some(3), 2), "{said}");
+    }
+    let lost = config(dir.path(), "[auth]\ntoken_file = \"/nowhere/token\"");
+    let (code, said) = try_it(&lost, &["--check-config"]);
+    assert!(code == Some(1) && said.contains("cannot read /nowhere/token"), "{said}");
+}

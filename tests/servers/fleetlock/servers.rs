@@ -1,0 +1,314 @@
+//! The habits of other servers, as our client meets them: answers as they were seen from airlock and
+//! as poseidon's are written.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use lockkeeper_core::lock::semaphore::{Holder, SlotsView};
+use lockkeeper_lock::{
+    SlotStore, StoreError,
+    fleetlock::{FleetLockStore, Server},
+    local::LocalStore,
+};
+use support::{
+    claims,
+    hub::{RULES, client, reach, serve},
+    wait::within,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+};
+
+/// airlock: everything else than success is text/plain, ends with a newline, and most of it is 500.
+const AIRLOCK_FULL: &str =
+    r#"{"kind":"failed_lock","value":"all 1 semaphore slots currently locked"}"#;
+const AIRLOCK_RACE: &str =
+    r#"{"kind":"failed_lock","value":"conflict on semaphore detected, aborting"}"#;
+const AIRLOCK_NO_ETCD: &str = r#"{"kind":"failed_sem_init","value":"context deadline exceeded"}"#;
+const AIRLOCK_GROUP: &str = r#"{"kind":"unknown_group","value":"unknown group web"}"#;
+/// poseidon: one slot, and an unlock by somebody else is refused.
+const POSEIDON_HELD: &str = r#"{"kind":"lock_held","value":"reboot lease held by 4f2a"}"#;
+
+fn airlock(status: &str, body: &str) -> String {
+    let length = body.len() + 1;
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n\
+         X-Content-Type-Options: nosniff\r\nContent-Length: {length}\r\n\r\n{body}\n"
+    )
+}
+
+fn poseidon(status: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+    )
+}
+
+pub fn ok(body: &str) -> String {
+    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+}
+
+/// A server that gives these answers, one a request; what it was asked.
+pub struct Replay {
+    pub url: String,
+    asked: Arc<Mutex<Vec<String>>>,
+}
+
+/// Whether all of a request is there, the document in its body included.
+fn is_whole(request: &[u8]) -> bool {
+    let text = str::from_utf8(request).unwrap_or_default();
+    let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    serde_json::from_str::<serde_json::Value>(body).is_ok()
+}
+
+impl Replay {
+    pub async fn of<const N: usize>(answers: [String; N]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/base", listener.local_addr().unwrap());
+        let asked: Arc<Mutex<Vec<String>>> = Arc::default();
+        let (heard, mut answers) = (asked.clone(), VecDeque::from(answers));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut text = Vec::new();
+                while !answers.is_empty() && stream.read_buf(&mut text).await.unwrap_or(0) > 0 {
+                    if is_whole(&text) {
+                        heard.lock().unwrap().push(String::from_utf8(text.split_off(0)).unwrap());
+                        let answer = answers.pop_front().unwrap();
+                        stream.write_all(answer.as_bytes()).await.unwrap();
+                    }
+                }
+            }
+        });
+        Self { url, asked }
+    }
+
+    pub fn asked(&self) -> Vec<String> {
+        self.asked.lock().unwrap().clone()
+    }
+}
+
+fn groups() -> Vec<String> {
+    vec!["web".to_owned()]
+}
+
+fn claim() -> Holder {
+    Holder {
+        name: "web-2".to_owned(),
+        nonce: "n".to_owned(),
+        ..claims::holder("69d27b356a94476da859461d3a3bc6fd")
+    }
+}
+
+/// An acquire; what it told meanwhile: a holder's name, or the text of an error.
+async fn acquire(store: &SlotStore) -> (Result<i64, StoreError>, Vec<String>) {
+    let told = Mutex::new(Vec::new());
+    let seen = |news: Result<lockkeeper_core::lock::semaphore::Views, StoreError>| {
+        let name = |view: SlotsView| view.slots.holders.first().map(|h| h.name.clone());
+        let text = match news {
+            Ok(mut views) => name(views.remove("web").unwrap()).unwrap_or_default(),
+            Err(error) => error.to_string(),
+        };
+        told.lock().unwrap().push(text);
+    };
+    let token = within("acquire returns", store.acquire(&groups(), &claim(), seen)).await;
+    (token, told.into_inner().unwrap())
+}
+
+async fn release(store: &SlotStore) -> Result<(), StoreError> {
+    store.release(&groups(), &claim().node, "n", Duration::ZERO).await
+}
+
+#[tokio::test]
+async fn a_full_or_raced_airlock_is_waited_for_and_one_without_etcd_too() {
+    let server = Replay::of([
+        airlock("500 Internal Server Error", AIRLOCK_FULL),
+        airlock("500 Internal Server Error", AIRLOCK_RACE),
+        airlock("500 Internal Server Error", AIRLOCK_NO_ETCD),
+        ok(""),
+    ])
+    .await;
+    let (token, told) = acquire(&client(&server.url)).await;
+    assert_eq!(token.unwrap(), 0, "airlock has no tokens");
+    let url = &server.url;
+    assert_eq!(
+        told,
+        [
+            "another node (failed_lock: all 1 semaphore slots currently locked)".to_owned(),
+            "another node (failed_lock: conflict on semaphore detected, aborting)".to_owned(),
+            format!("{url}: 500 failed_sem_init: context deadline exceeded"),
+        ]
+    );
+    let asked = server.asked();
+    assert_eq!(asked.len(), 4);
+    for text in asked {
+        assert!(text.starts_with("POST /base/v1/pre-reboot HTTP/1.1\r\n"), "{text}");
+        assert!(text.contains("fleet-lock-protocol: true\r\n"), "{text}");
+        assert!(text.contains("content-type: application/json\r\n"), "{text}");
+        let body = r#"{"client_params":{"id":"69d27b356a94476da859461d3a3bc6fd","group":"web"}}"#;
+        assert!(text.ends_with(body), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn an_airlock_that_does_not_know_the_group_ends_the_wait_and_says_so() {
+    let server = Replay::of([airlock("400 Bad Request", AIRLOCK_GROUP)]).await;
+    let (token, _) = acquire(&client(&server.url)).await;
+    let error = token.unwrap_err();
+    assert!(matches!(error, StoreError::Unusable { .. }));
+    let url = &server.url;
+    assert_eq!(error.to_string(), format!("{url}: 400 unknown_group: unknown group web"));
+}
+
+#[tokio::test]
+async fn an_airlock_that_lost_a_race_has_not_taken_the_slot_back() {
+    let race = airlock("500 Internal Server Error", AIRLOCK_RACE);
+    let server = Replay::of([race, ok("")]).await;
+    let store = client(&server.url);
+    let error = release(&store).await.unwrap_err();
+    assert!(matches!(error, StoreError::Unreachable { .. }), "called again: {error}");
+    release(&store).await.unwrap();
+    assert!(server.asked()[1].starts_with("POST /base/v1/steady-state "));
+}
+
+#[tokio::test]
+async fn a_poseidon_held_by_another_is_waited_for_and_has_nothing_of_ours_to_take_back() {
+    let held = || poseidon("423 Locked", POSEIDON_HELD);
+    let server = Replay::of([held(), ok("ok\n"), held(), held()]).await;
+    let store = client(&server.url);
+    let (token, told) = acquire(&store).await;
+    token.unwrap();
+    assert_eq!(told, ["another node (lock_held: reboot lease held by 4f2a)"]);
+    release(&store).await.unwrap();
+    assert_eq!(store.leave(&groups(), &claim().node, "n").await.unwrap(), None);
+    assert_eq!(server.asked().len(), 4);
+}
+
+#[tokio::test]
+async fn a_server_that_looks_for_machines_by_zincatis_id_finds_ours_by_it() {
+    let none = || "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_owned();
+    let another = || poseidon("423 Locked", POSEIDON_HELD);
+    let server = Replay::of([none(), ok(""), ok(""), another()]).await;
+    let store = FleetLockStore::new(&reach(&server.url)).known_elsewhere_as("zincatis".to_owned());
+    let store = SlotStore::FleetLock(store);
+    acquire(&store).await.0.unwrap();
+    release(&store).await.unwrap();
+    let asked = server.asked();
+    let what = |text: &String| {
+        let (head, body) = text.split_once("\r\n\r\n").unwrap();
+        let body: serde_json::Value = serde_json::from_str(body).unwrap();
+        let id = body["client_params"]["id"].as_str().unwrap().to_owned();
+        (head.split(' ').nth(1).unwrap().to_owned(), id)
+    };
+    let asked: Vec<_> = asked.iter().map(what).collect();
+    let own = claim().node;
+    let expected = [
+        ("/base/v1/group", "-"),
+        ("/base/v1/pre-reboot", "zincatis"),
+        ("/base/v1/steady-state", "zincatis"),
+        // From before the machine was known by that id.
+        ("/base/v1/steady-state", own.as_str()),
+    ];
+    assert_eq!(asked, expected.map(|(path, id)| (path.to_owned(), id.to_owned())));
+}
+
+#[tokio::test]
+async fn our_hub_knows_a_machine_by_the_id_that_agents_have_and_takes_back_either() {
+    let dir = tempfile::tempdir().unwrap();
+    let database =
+        lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
+    let url = serve(SlotStore::Local(database), RULES).await;
+    let store = FleetLockStore::new(&reach(&url)).known_elsewhere_as("zincatis".to_owned());
+    let store = SlotStore::FleetLock(store);
+    acquire(&store).await.0.unwrap();
+    let holders = async || {
+        let view = store.view(&groups()).await.unwrap().remove("web").unwrap();
+        view.slots.holders.into_iter().map(|holder| holder.node).collect::<Vec<_>>()
+    };
+    assert_eq!(holders().await, [claim().node]);
+    release(&store).await.unwrap();
+    assert_eq!(super::wire::lock(&url, "zincatis", "web").await.status, 200);
+    release(&store).await.unwrap();
+    assert!(holders().await.is_empty());
+}
+
+#[tokio::test]
+async fn what_is_no_fleetlock_server_is_told_with_what_it_says() {
+    let page = "HTTP/1.1 404 Not Found\r\nContent-Length: 19\r\n\r\n404 page not found\n";
+    let moved = "HTTP/1.1 301 Moved Permanently\r\nLocation: https://lock.example.com/\r\n\
+                 Content-Length: 0\r\n\r\n";
+    let token = "HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n";
+    for (answer, said) in [
+        (page, "404 generic_http_404: 404 page not found"),
+        (
+            moved,
+            "301 generic_http_301: redirected to https://lock.example.com/; write that into the URL",
+        ),
+        (token, "401 generic_http_401: Unauthorized"),
+    ] {
+        let server = Replay::of([answer.to_owned()]).await;
+        let error = acquire(&client(&server.url)).await.0.unwrap_err();
+        assert!(matches!(error, StoreError::Unusable { .. }));
+        assert_eq!(error.to_string(), format!("{}: {said}", server.url));
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_that_is_down_and_a_port_nobody_listens_at_are_waited_out() {
+    let bad = "HTTP/1.1 502 Bad Gateway\r\nContent-Length: 4\r\n\r\nx\x01y\n";
+    let server = Replay::of([bad.to_owned(), ok("")]).await;
+    let (token, told) = acquire(&client(&server.url)).await;
+    token.unwrap();
+    assert_eq!(told, [format!("{}: 502 generic_http_502: x y", server.url)]);
+    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", gone.local_addr().unwrap());
+    drop(gone);
+    let error = release(&client(&url)).await.unwrap_err();
+    assert!(matches!(error, StoreError::Unreachable { .. }));
+    assert_eq!(error.to_string(), format!("{url}: connection refused"));
+}
+
+#[tokio::test]
+async fn a_server_that_never_answers_is_given_up_in_time() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let server = Server { timeout: Duration::from_millis(200), ..reach(&url) };
+    let error = release(&SlotStore::FleetLock(FleetLockStore::new(&server))).await.unwrap_err();
+    assert_eq!(error.to_string(), format!("{url}: no answer in time"));
+}
+
+#[tokio::test]
+async fn a_server_that_says_when_to_ask_again_is_asked_then() {
+    let busy = format!(
+        "HTTP/1.1 423 Locked\r\nRetry-After: 1\r\nContent-Length: {}\r\n\r\n{POSEIDON_HELD}",
+        POSEIDON_HELD.len()
+    );
+    let server = Replay::of([busy, ok("")]).await;
+    let began = tokio::time::Instant::now();
+    acquire(&client(&server.url)).await.0.unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(1));
+}
+
+#[tokio::test]
+async fn a_web_page_grants_no_slot() {
+    let portal = Replay::of([ok("<!DOCTYPE html>\n<title>Welcome</title>")]).await;
+    let error = acquire(&client(&portal.url)).await.0.unwrap_err().to_string();
+    assert!(error.contains("answers with a web page"), "{error}");
+}
+
+#[tokio::test]
+async fn a_url_with_the_wrong_scheme_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain =
+        serve(SlotStore::Local(LocalStore::new(dir.path().join("slots.json"))), RULES).await;
+    let tls_alert = Replay::of(["\x15\x03\x03\x00\x02\x02\x32".to_owned()]).await;
+    for (url, advice) in
+        [(plain.replace("http:", "https:"), "with http://?"), (tls_alert.url, "with https://?")]
+    {
+        let error = release(&client(&url)).await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+}

@@ -1,0 +1,231 @@
+//! The page, the metrics and the messages of the real program, on its embedded store. Needs promtool.
+#![expect(clippy::disallowed_methods, reason = "runs the program and promtool")]
+
+use std::{
+    fs::{self, File},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use lockkeeper_core::fleet::{metrics, record::Report};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    fleetlock::{FleetLockStore, Server},
+};
+use serde_json::Value;
+use support::{
+    hub::{client, reach},
+    wait::{eventually, within},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+};
+
+use super::{
+    program::{PROGRAM, Running, config, start},
+    wire::{Answer, HEADER, body, lock, once, request, unlock},
+};
+
+const VIEW: &str = "view.listen = \"127.0.0.1:0\"\n";
+const ODD: &str = "<b x='\"\\'>\n&../é";
+
+/// Writes a file, and returns the line that names it.
+fn file(dir: &Path, key: &str, text: &str) -> String {
+    fs::write(dir.join(key), text).unwrap();
+    format!("{key} = \"{}\"\n", dir.join(key).display())
+}
+
+async fn get(hub: &Running, path: &str) -> Answer {
+    once(&hub.2, &request("GET", path, "", "")).await
+}
+
+fn record(name: &str) -> NodeRecord {
+    let report = Report {
+        verdict: name.into(),
+        reboot: vec![name.into()],
+        groups: vec!["web".into()],
+        ..Report::default()
+    };
+    NodeRecord {
+        name: name.into(),
+        text: name.into(),
+        report: Some(Box::new(report)),
+        ..NodeRecord::default()
+    }
+}
+
+fn promtool(args: &[&str], input: impl Into<Stdio>) {
+    let output = Command::new("promtool")
+        .args(args)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .stdin(input)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn the_shipped_alerts_fire_when_they_should() {
+    promtool(&["test", "rules", "tests/fixtures/monitoring/alerts.test.yml"], Stdio::null());
+}
+
+#[tokio::test]
+async fn a_viewers_token_can_change_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let tokens = file(dir.path(), "auth.token_file", "token-of-the-lock")
+        + &file(dir.path(), "view.token_file", "token-of-a-viewer");
+    let config = config(dir.path(), &(tokens + VIEW));
+    let hub = start(&config);
+    let agent = SlotStore::FleetLock(FleetLockStore::new(&Server {
+        token_file: Some(dir.path().join("auth.token_file")),
+        ..reach(&hub.1)
+    }));
+    let status = async |url: &str, method: &str, path: &str, who: &str| {
+        let head = format!("{HEADER}Authorization: {who}\r\n");
+        once(url, &request(method, path, &head, &body("a", "web"))).await.status
+    };
+    agent.publish("a", &record("web-1")).await.unwrap();
+    assert_eq!(status(&hub.1, "POST", "/v1/pre-reboot", "Bearer token-of-the-lock").await, 200);
+    let before = agent.fleet().await.unwrap();
+    assert_eq!((before.machines.len(), before.holders().len()), (1, 1));
+
+    for viewer in ["Bearer token-of-a-viewer", "Basic eDp0b2tlbi1vZi1hLXZpZXdlcg=="] {
+        for path in ["/", "/metrics", "/machine?id=a"] {
+            assert_eq!(status(&hub.2, "GET", path, viewer).await, 200);
+            assert_eq!(status(&hub.2, "GET", path, "Bearer token-of-the-lock").await, 401);
+            assert_eq!(get(&hub, path).await.status, 401);
+        }
+        for path in ["/v1/pre-reboot", "/v1/steady-state", "/v1/group", "/v1/node"] {
+            assert_eq!(status(&hub.1, "POST", path, viewer).await, 401);
+            for (method, refusal) in [("GET", 404), ("POST", 405), ("PUT", 405), ("DELETE", 405)] {
+                assert_eq!(status(&hub.2, method, path, viewer).await, refusal);
+            }
+        }
+    }
+    assert_eq!(agent.fleet().await.unwrap(), before);
+
+    file(dir.path(), "view.token_file", "token-of-the-lock");
+    let output =
+        Command::new(PROGRAM).args(["--check-config", "--config"]).arg(config).output().unwrap();
+    assert!(
+        !output.status.success()
+            && String::from_utf8_lossy(&output.stderr).contains("shares a token")
+    );
+}
+
+#[tokio::test]
+async fn records_outlive_the_hub_and_stay_text_on_the_page_and_in_the_metrics() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path(), VIEW);
+    let hub = start(&config);
+    let agent = client(&hub.1);
+    agent.publish(ODD, &record(ODD)).await.unwrap();
+    for n in 1..=201 {
+        agent.publish(&n.to_string(), &record(&format!("web-{n}"))).await.unwrap();
+    }
+    agent.say_goodbye("201").await.unwrap();
+    lock(&hub.1, ODD, "web").await;
+    assert!(
+        agent.fleet().await.unwrap_err().to_string().contains("auth.token_file"),
+        "an open lock shows no records"
+    );
+    drop(hub);
+
+    let hub = start(&config);
+    let odd: String = url::form_urlencoded::byte_serialize(ODD.as_bytes()).collect();
+    for path in
+        ["/", &format!("/machine?id={odd}"), &format!("/?q={odd}&group={odd}&verdict={odd}")]
+    {
+        let page = get(&hub, path).await.body;
+        assert!(page.contains("&#60;b x=&#39;&#34;") && !page.contains("<b x"), "{page}");
+    }
+    let last = get(&hub, "/?page=99").await.body;
+    assert_eq!(
+        ["web-199", "web-200", "web-201"].map(|name| last.contains(&format!(">{name}</a>"))),
+        [false, true, false]
+    );
+    for (path, status) in
+        [("/?sort=size", 400), ("/?page=0", 400), ("/machine", 404), ("/machine?id=x", 404)]
+    {
+        assert_eq!(get(&hub, path).await.status, status, "{path}");
+    }
+    for text in [get(&hub, "/metrics").await.body, metrics::of_machine(&record(ODD))] {
+        assert!(text.contains("<b x"), "{text}");
+        fs::write(dir.path().join("metrics"), text).unwrap();
+        promtool(&["check", "metrics"], File::open(dir.path().join("metrics")).unwrap());
+    }
+}
+
+/// Answers the next request with `status`; its first line and its body.
+async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
+    let (mut stream, _) = within("a request", listener.accept()).await.unwrap();
+    let mut bytes = Vec::new();
+    loop {
+        assert_ne!(within("its text", stream.read_buf(&mut bytes)).await.unwrap(), 0);
+        let text = String::from_utf8_lossy(&bytes);
+        if let Some((head, body)) = text.split_once("\r\n\r\n")
+            && (head.starts_with("GET")
+                || head.lines().any(|line| line == format!("content-length: {}", body.len())))
+        {
+            stream
+                .write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                .await
+                .unwrap();
+            return (head.lines().next().unwrap().to_owned(), body.to_owned());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_without_an_agent_is_reported_once_despite_a_failure_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let (hook, ping) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
+    let url = |key, listener: &TcpListener| {
+        file(dir.path(), key, &format!("http://{}/secret\n", listener.local_addr().unwrap()))
+    };
+    let settings = format!(
+        "{VIEW}expected = \"1s\"\nnotify.digest = \"off\"\nnotify.webhook_format = \"ntfy\"\n{}{}",
+        url("notify.webhook_url_file", &hook),
+        url("notify.ping_url_file", &ping)
+    );
+    let config = config(dir.path(), &settings);
+    let hub = start(&config);
+    assert_eq!(receive(&ping, 200).await.0, "GET /secret HTTP/1.1");
+    lock(&hub.1, "coreos", "web").await;
+    let refused = receive(&hook, 500).await;
+    let message: Value = serde_json::from_str(&refused.1).unwrap();
+    assert!(
+        refused.0 == "POST / HTTP/1.1"
+            && message["topic"] == "secret"
+            && message["title"] == "Not back: coreos",
+        "{refused:?}"
+    );
+    assert_eq!(
+        receive(&ping, 200).await,
+        ("POST /secret/fail HTTP/1.1".into(), "Not back: coreos".into())
+    );
+    let page = eventually("the page shows the failure", || async {
+        Some(get(&hub, "/").await.body).filter(|page| page.contains("answered 500"))
+    })
+    .await;
+    assert!(!page.contains("secret"));
+    let metrics = get(&hub, "/metrics").await.body;
+    assert!(
+        metrics.contains("node=\"coreos\"} 1\n") && metrics.contains("lockkeeper_notify_failing 1"),
+        "{metrics}"
+    );
+
+    drop(hub);
+    let hub = start(&config);
+    assert_eq!(receive(&hook, 200).await, refused);
+    receive(&ping, 200).await;
+    drop(hub);
+    let hub = start(&config);
+    receive(&ping, 200).await;
+    unlock(&hub.1, "coreos", "web").await;
+    assert!(receive(&hook, 200).await.1.contains("No longer overdue: coreos"));
+}

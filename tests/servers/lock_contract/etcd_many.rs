@@ -1,0 +1,55 @@
+//! More than fits into one answer of etcd, and more groups than fit into one question.
+
+use etcd_client::{Txn, TxnOp};
+use jiff::Timestamp;
+use lockkeeper_host::clock;
+
+use super::bench::{Bench, PREFIX, halt};
+
+/// etcd takes so many operations at once.
+const AT_ONCE: usize = 128;
+
+/// Puts these keys.
+async fn put(bench: &Bench, keys: impl Iterator<Item = (String, String)>) {
+    let Bench::Etcd(cluster) = bench else { panic!() };
+    let mut client = cluster.client().await;
+    let puts: Vec<TxnOp> = keys.map(|(key, value)| TxnOp::put(key, value, None)).collect();
+    for some in puts.chunks(AT_ONCE) {
+        client.txn(Txn::new().and_then(some)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_long_history_and_a_large_fleet_are_read_to_their_end() {
+    let bench = Bench::etcd().await;
+    let store = bench.store();
+    // 5 MB of each.
+    let text = "x".repeat(1000);
+    let entry = |at| format!(r#"{{"at":"{at}","what":"locked","by":"{text}"}}"#);
+    let (now, old) = (entry(clock::wall()), entry(Timestamp::UNIX_EPOCH));
+    let record = format!(r#"{{"name":"n","phase":"steady","text":"{text}","service":"down"}}"#);
+    let entries =
+        (0..5000).map(|i| (format!("{PREFIX}/groups/default/history/{i:020}"), now.clone()));
+    let records = (0..5000).map(|i| (format!("{PREFIX}/nodes/{i:05}"), record.clone()));
+    // Its lease has begun again with some leader, and it is still there.
+    let forgotten = [(format!("{PREFIX}/groups/default/history/0"), old)];
+    put(&bench, entries.chain(records).chain(forgotten)).await;
+    assert_eq!(store.store.history("default").await.unwrap().len(), 5000);
+    let nodes = store.nodes().await.unwrap();
+    assert_eq!((nodes.len(), nodes.contains_key("04999")), (5000, true));
+}
+
+#[tokio::test]
+async fn any_number_of_groups_is_seen() {
+    let bench = Bench::etcd().await;
+    let store = bench.store();
+    store.admin(&halt()).await.unwrap();
+    let slots = r#"{"schema":1,"max":3,"holders":[]}"#;
+    put(&bench, (0..70).map(|i| (format!("{PREFIX}/groups/g{i}/slots"), slots.to_owned()))).await;
+    let groups = store.store.groups().await.unwrap();
+    assert_eq!(groups.len(), 71);
+    let views = store.store.view(&groups).await.unwrap();
+    assert_eq!(views.len(), 71);
+    assert_eq!(views["g69"].slots.max, 3);
+    assert!(views["default"].slots.halt.is_some());
+}

@@ -1,0 +1,149 @@
+//! Machines that vanish, with and without a slot, and machines that say goodbye.
+
+use std::time::Duration;
+
+use lockkeeper_core::{fleet::missed::Silence, lock::history::What};
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{Access, EtcdStore},
+};
+use support::{
+    etcd::Cluster,
+    wait::{eventually, within},
+};
+
+use super::bench::{Lock, PREFIX, claim};
+
+/// etcd's shortest lease is about as long.
+const SHORT: Duration = Duration::from_secs(2);
+
+/// A machine of its own.
+fn machine(cluster: &Cluster) -> Lock {
+    let access = Access::open(&cluster.endpoints(), Duration::from_secs(5));
+    Lock::of(SlotStore::Etcd(EtcdStore::new(&access, PREFIX).with_alive_lease(SHORT)))
+}
+
+async fn tells(store: &Lock, node: &str) {
+    let record = NodeRecord {
+        name: format!("host-{node}"),
+        phase: "steady".to_owned(),
+        text: String::new(),
+        service: "in-service".to_owned(),
+        instance: Some(format!("i-{node}")),
+        report: None,
+        address: None,
+    };
+    store.publish(node, &record).await.unwrap();
+}
+
+async fn value(cluster: &Cluster, key: &str) -> Option<String> {
+    let found = cluster.client().await.get(format!("{PREFIX}/{key}"), None).await.unwrap();
+    found.kvs().first().map(|kv| kv.value_str().unwrap().to_owned())
+}
+
+/// How long `node` was silent, as soon as that is more than nothing.
+async fn silent(store: &Lock, node: &str) -> Silence {
+    eventually("it is missed", || async {
+        let missed = store.store.missed(SHORT).await.unwrap()?;
+        missed.machines().get(node).copied().filter(|silence| silence.secs > 0)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn who_vanished_is_forgotten_and_who_is_back_is_not() {
+    let cluster = Cluster::start(1).await;
+    let (a, b) = (machine(&cluster), machine(&cluster));
+    tells(&a, "a").await;
+    tells(&b, "b").await;
+    eventually("both are alive", || async {
+        (b.store.alive().await.unwrap().len() == 2).then_some(())
+    })
+    .await;
+    drop(a);
+    let silence = silent(&b, "a").await;
+    let missed = eventually("a look", || async { b.store.missed(SHORT).await.unwrap() }).await;
+    assert_eq!(missed.machines().keys().collect::<Vec<_>>(), ["a"]);
+    assert_eq!(b.store.missed(SHORT).await.unwrap(), None, "somebody has looked lately");
+
+    let back = machine(&cluster);
+    tells(&back, "a").await;
+    assert!(!b.store.forget("a", &silence).await.unwrap());
+    assert_eq!(value(&cluster, "service/a").await.as_deref(), Some("in-service"), "it is back");
+    drop(back);
+
+    let silence = silent(&b, "a").await;
+    assert!(!b.store.forget("a", &silence).await.unwrap());
+    assert_eq!(value(&cluster, "service/a").await.as_deref(), Some("down"), "said first");
+    assert!(b.store.forget("a", &silence).await.unwrap());
+    for key in ["nodes/a", "service/a", "name/a", "address/a"] {
+        assert_eq!(value(&cluster, key).await, None, "{key}");
+    }
+    assert_eq!(b.nodes().await.unwrap().into_keys().collect::<Vec<_>>(), ["b"]);
+}
+
+#[tokio::test]
+async fn a_slot_is_taken_only_from_a_machine_that_is_still_silent() {
+    let cluster = Cluster::start(1).await;
+    let (a, b) = (machine(&cluster), machine(&cluster));
+    tells(&a, "a").await;
+    within("a slot", a.acquire(&claim("a"), |_| {})).await.unwrap();
+    drop(a);
+    let old = silent(&b, "a").await;
+    let back = machine(&cluster);
+    tells(&back, "a").await;
+    let why = ("host-b", "terminated");
+    assert!(!b.store.free(&b.groups, "a", &old, why).await.unwrap());
+    assert!(b.view().await.unwrap().slots.holder("a").is_some(), "it is back");
+    drop(back);
+
+    let silence = silent(&b, "a").await;
+    assert!(b.store.free(&b.groups, "a", &silence, why).await.unwrap());
+    within("the next one", b.acquire(&claim("b"), |_| {})).await.unwrap();
+    let history = b.store.history("default").await.unwrap();
+    let freed = history.iter().find(|entry| entry.what == What::UnlockedByForce).unwrap();
+    assert_eq!((&*freed.node, &*freed.by, &*freed.reason), ("a", "host-b", "terminated"));
+}
+
+#[tokio::test]
+async fn who_says_goodbye_is_forgotten_at_once() {
+    let cluster = Cluster::start(1).await;
+    let a = machine(&cluster);
+    tells(&a, "a").await;
+    drop(a);
+    let leaves = machine(&cluster);
+    within("a goodbye", leaves.store.say_goodbye("a")).await.unwrap();
+    assert!(leaves.nodes().await.unwrap().is_empty());
+    within("nothing to say", leaves.store.say_goodbye("a")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_machine_that_was_installed_anew_takes_its_old_self_out_of_service() {
+    let cluster = Cluster::start(1).await;
+    let record = |name: &str, service: &str| NodeRecord {
+        name: name.to_owned(),
+        phase: "steady".to_owned(),
+        text: String::new(),
+        service: service.to_owned(),
+        instance: None,
+        report: None,
+        address: Some("192.0.2.7".to_owned()),
+    };
+    let (old, other, new) = (machine(&cluster), machine(&cluster), machine(&cluster));
+    old.publish("old", &record("web-1", "in-service")).await.unwrap();
+    other.publish("other", &record("web-2", "in-service")).await.unwrap();
+    eventually("it lives", || async {
+        (new.store.alive().await.unwrap().len() == 2).then_some(())
+    })
+    .await;
+    new.publish("new", &record("web-1", "draining")).await.unwrap();
+    assert_eq!(value(&cluster, "service/old").await.as_deref(), Some("in-service"), "it is heard");
+    drop((old, other));
+    eventually("silence", || async { (new.store.alive().await.unwrap().len() == 1).then_some(()) })
+        .await;
+    new.publish("new", &record("web-1", "in-service")).await.unwrap();
+    assert_eq!(value(&cluster, "service/old").await.as_deref(), Some("in-service"));
+    new.publish("new", &record("web-1", "draining")).await.unwrap();
+    assert_eq!(value(&cluster, "service/old").await.as_deref(), Some("down"));
+    assert_eq!(value(&cluster, "service/other").await.as_deref(), Some("in-service"), "web-2");
+}

@@ -1,0 +1,149 @@
+//! Several halts of one group: each ends separately.
+
+use jiff::SignedDuration;
+use lockkeeper_core::lock::{
+    change::{AdminOp, Change},
+    semaphore::Halt,
+};
+use lockkeeper_host::clock;
+use serde_json::Value;
+use support::{
+    proxy::{Fault, Proxy},
+    wait::eventually,
+};
+
+use super::bench::{Bench, Lock, PREFIX, claim, etcd_store, start};
+
+const SCRIPT: &str = "an admin on ci";
+const ADMIN: &str = "an admin on laptop";
+const HOUR: u64 = 3600;
+
+fn halt(by: &str, reason: &str, release: Option<&str>, for_secs: Option<u64>) -> Change {
+    let (by, reason, since) = (by.to_owned(), reason.to_owned(), clock::wall());
+    let expires = for_secs.map(|secs| since + SignedDuration::from_secs(secs.cast_signed()));
+    let release = release.map(str::to_owned);
+    let halt = Halt { reason: reason.clone(), by: by.clone(), since, release, expires };
+    Change { op: AdminOp::Halt { halt, for_secs }, by, reason }
+}
+
+fn failure(machine: &str) -> Change {
+    halt(machine, machine, Some("plan"), None)
+}
+
+fn deploy(for_secs: Option<u64>) -> Change {
+    halt(SCRIPT, "deploy", None, for_secs)
+}
+
+fn sale(for_secs: Option<u64>) -> Change {
+    halt(ADMIN, "sale", None, for_secs)
+}
+
+fn resume(by: &str) -> Change {
+    Change { op: AdminOp::Resume, by: by.to_owned(), reason: String::new() }
+}
+
+/// Makes `changes` in a new group, by the protocol of the bench.
+async fn group_after(bench: &Bench, number: usize, changes: &[Change]) -> Lock {
+    let lock = bench.store().in_groups(&[&format!("case-{number}")]);
+    for change in changes {
+        lock.store.admin(&lock.groups[0], change).await.unwrap();
+    }
+    lock
+}
+
+async fn reasons(lock: &Lock) -> Vec<String> {
+    lock.view().await.unwrap().slots.halts().map(|halt| halt.reason.clone()).collect()
+}
+
+pub async fn each_resume_lifts_one_halt_and_failures_last(bench: Bench) {
+    let failed_reboot = || halt("web-1", "web-1", None, None);
+    let cases: [(Vec<Change>, &[&str]); 14] = [
+        (vec![failure("web-1"), deploy(None), resume(SCRIPT)], &["web-1"]),
+        (vec![deploy(None), failure("web-1"), resume(SCRIPT)], &["web-1"]),
+        (vec![failure("web-1"), deploy(Some(HOUR)), resume(SCRIPT)], &["web-1"]),
+        (vec![deploy(Some(HOUR)), failure("web-1"), resume(SCRIPT)], &["web-1"]),
+        (vec![failed_reboot(), failed_reboot(), deploy(None), resume(SCRIPT)], &["web-1"]),
+        (vec![failure("web-1"), deploy(None), resume(ADMIN)], &["web-1"]),
+        (vec![failure("web-1"), deploy(None), resume(SCRIPT), resume(ADMIN)], &[]),
+        (vec![failure("web-1"), failure("web-2"), resume(ADMIN)], &[]),
+        (vec![deploy(None), deploy(None), resume(SCRIPT)], &[]),
+        (vec![deploy(None), sale(None), resume(SCRIPT)], &["sale"]),
+        (vec![sale(None), halt(ADMIN, "backup", None, None), resume(ADMIN)], &["sale"]),
+        (vec![sale(Some(HOUR)), deploy(Some(2 * HOUR)), resume(SCRIPT)], &["sale"]),
+        // A machine that is accepted lifts its own halt.
+        (vec![failure("web-1"), sale(Some(HOUR)), resume("web-1")], &["sale"]),
+        (vec![failure("web-1"), failure("web-2"), resume("web-1")], &["web-2"]),
+    ];
+    for (number, (changes, remaining)) in cases.into_iter().enumerate() {
+        let lock = group_after(&bench, number, &changes).await;
+        assert_eq!(reasons(&lock).await, remaining, "{changes:#?}");
+    }
+}
+
+pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
+    let cases: [(Vec<Change>, &[&str]); 5] = [
+        (vec![deploy(Some(1)), sale(Some(HOUR))], &["sale"]),
+        (vec![sale(Some(HOUR)), deploy(Some(1))], &["sale"]),
+        (vec![failure("web-1"), deploy(Some(1))], &["web-1"]),
+        (vec![deploy(Some(1)), failure("web-1")], &["web-1"]),
+        // The short halt does not inherit the time of the one that was lifted.
+        (vec![deploy(Some(2)), sale(Some(HOUR)), resume(ADMIN)], &[]),
+    ];
+    let mut locks = Vec::new();
+    for (number, (changes, _)) in cases.iter().enumerate() {
+        locks.push(group_after(&bench, number, changes).await);
+    }
+    for (lock, (changes, remaining)) in locks.iter().zip(&cases) {
+        eventually("the short halt has expired", || async {
+            (!reasons(lock).await.contains(&"deploy".to_owned())).then_some(())
+        })
+        .await;
+        assert_eq!(reasons(lock).await, *remaining, "{changes:#?}");
+        let mut waiter = start(lock.clone(), claim("a"));
+        if !remaining.is_empty() {
+            waiter.told("a sees the halt", |news| news.as_ref().ok()?.slots.halt.clone()).await;
+            lock.store.admin(&lock.groups[0], &resume(ADMIN)).await.unwrap();
+        }
+        waiter.token().await;
+    }
+}
+
+#[tokio::test]
+async fn a_resume_whose_reply_is_lost_lifts_one_halt() {
+    let bench = Bench::etcd().await;
+    let Bench::Etcd(cluster) = &bench else { panic!("not etcd") };
+    let lock = group_after(&bench, 0, &[failure("web-1"), deploy(None)]).await;
+    let proxy = Proxy::to(cluster.address(0), r#""what":"resumed""#, Fault::LoseReplies).await;
+    etcd_store(&[proxy.url()]).store.admin(&lock.groups[0], &resume(SCRIPT)).await.unwrap();
+    assert!(proxy.happened());
+    assert_eq!(reasons(&lock).await, ["web-1"]);
+}
+
+/// Version 0.1 reads the field `halt` and the key `halt`, and writes back only the fields that it knows.
+#[tokio::test]
+async fn version_0_1_sees_the_longest_halt_and_keeps_it_when_it_writes() {
+    let bench = Bench::etcd().await;
+    let Bench::Etcd(cluster) = &bench else { panic!("not etcd") };
+    let mut etcd = cluster.client().await;
+    let cases = [
+        (vec![deploy(None), failure("web-1")], "web-1"),
+        (vec![deploy(Some(600)), sale(None)], "sale"),
+        (vec![deploy(Some(600)), sale(Some(HOUR))], "sale"),
+    ];
+    for (number, (changes, longest)) in cases.into_iter().enumerate() {
+        let lock = group_after(&bench, number, &changes).await;
+        let key = |name: &str| format!("{PREFIX}/groups/{}/{name}", lock.groups[0]);
+        let stored = etcd.get(key("slots"), None).await.unwrap();
+        let mut slots: Value = serde_json::from_slice(stored.kvs()[0].value()).unwrap();
+        assert_eq!((&slots["schema"], &slots["halt"]["reason"]), (&1.into(), &longest.into()));
+        if slots["halt"]["expires"].is_string() {
+            let lease = etcd.get(key("halt"), None).await.unwrap().kvs()[0].lease();
+            let granted = etcd.lease_time_to_live(lease, None).await.unwrap().granted_ttl();
+            assert_eq!(granted, HOUR.cast_signed());
+        }
+        let known = ["schema", "max", "holders", "halt"];
+        slots.as_object_mut().unwrap().retain(|field, _| known.contains(&field.as_str()));
+        etcd.put(key("slots"), slots.to_string(), None).await.unwrap();
+        assert_eq!(reasons(&lock).await, [longest]);
+    }
+}

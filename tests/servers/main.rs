@@ -1,0 +1,13 @@
+//! Tests that start real servers on loopback addresses: etcd, Prometheus, nginx and haproxy.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod alerts;
+mod balancer;
+mod doctor;
+mod fleetlock;
+mod lock_contract;
+mod migrate;
+
+// Helpers that several of them share.
+mod fenced;
+mod guarded;

@@ -1,0 +1,246 @@
+//! A copied disk boots on another machine, in every phase of the table.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use lockkeeper_core::{
+    cycle::{
+        adopt::{Startup, adopt, joins_queue, renew_nonce},
+        effect::Effect,
+        explain::explain,
+        identity::{Fingerprint, Origin},
+        resume::resume,
+        state::{Phase, State},
+    },
+    lock::semaphore::Holder,
+};
+use lockkeeper_host::hardware::mac_addresses;
+use support::{
+    builders::{NOON, boot, job, now, quiet},
+    claims,
+};
+
+use super::situations::{self, Situation};
+
+const TEMPLATES_NONCE: &str = "nonce of the template";
+
+fn set(words: &str) -> BTreeSet<String> {
+    words.split_whitespace().map(str::to_owned).collect()
+}
+
+fn machine(node: &str, hardware: &str, name: &str, addresses: &str) -> Fingerprint {
+    Fingerprint {
+        node: node.into(),
+        hardware: set(hardware),
+        name: name.into(),
+        addresses: set(addresses),
+    }
+}
+
+fn template() -> Fingerprint {
+    machine("id", "mac-1", "web-1", "ip-1")
+}
+
+fn startup(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> Startup {
+    Startup {
+        fingerprint,
+        boot: boot(in_boot),
+        random: format!("random of boot {in_boot}"),
+        cloud_instance: false,
+        in_fleet: true,
+        now: now(wall_secs, 1000),
+    }
+}
+
+/// Every row of the table, as stored by the machine `writer`.
+fn stored_by(writer: &Fingerprint) -> Vec<Situation> {
+    let mut rows = situations::all();
+    for row in &mut rows {
+        renew_nonce(&mut row.state, TEMPLATES_NONCE.to_owned(), writer.clone());
+    }
+    rows
+}
+
+fn is_waiting(state: &State) -> bool {
+    matches!(state.phase, Phase::Queued { .. } | Phase::Leaving)
+}
+
+#[test]
+fn hardware_decides_and_without_it_a_new_name_together_with_a_new_address() {
+    use Origin::{AnotherMachine, ThisMachine, Unproven};
+    for (case, hardware_before, current, expected) in [
+        ("a reboot", "a", machine("id", "a", "web-1", "ip-1"), ThisMachine),
+        ("renamed and moved", "a", machine("id", "a", "web-9", "ip-9"), ThisMachine),
+        ("a card is late", "a b", machine("id", "a", "web-9", ""), ThisMachine),
+        ("a card was added", "a", machine("id", "a b", "web-9", "ip-9"), ThisMachine),
+        (
+            "a clone in everything but hardware",
+            "a",
+            machine("id", "b", "web-1", "ip-1"),
+            AnotherMachine,
+        ),
+        ("a new machine id", "a", machine("new", "a", "web-1", "ip-1"), AnotherMachine),
+        ("one of two cards replaced", "a b", machine("id", "a c", "web-1", "ip-2"), Unproven),
+        (
+            "a clone with a shared NAT card",
+            "a b",
+            machine("id", "a c", "web-2", "ip-2"),
+            AnotherMachine,
+        ),
+        ("no card yet", "a", machine("id", "", "web-1", ""), Unproven),
+        ("no hardware, renamed", "", machine("id", "", "web-9", "ip-1"), Unproven),
+        ("no hardware, renamed, no address yet", "", machine("id", "", "web-9", ""), Unproven),
+        ("no hardware, moved", "", machine("id", "", "web-1", "ip-9"), Unproven),
+        ("no hardware, a clone", "", machine("id", "", "web-2", "ip-2"), AnotherMachine),
+    ] {
+        let recorded = machine("id", hardware_before, "web-1", "ip-1");
+        assert_eq!(recorded.origin(&current), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_clone_neither_continues_the_cycle_nor_knows_the_slot_in_any_phase() {
+    let templates_slot = Holder { nonce: TEMPLATES_NONCE.to_owned(), ..claims::holder("id") };
+    for clone in [machine("id", "mac-2", "web-2", "ip-2"), machine("new", "mac-2", "web-2", "ip-2")]
+    {
+        for Situation { name, state: copied, policy, now, .. } in stored_by(&template()) {
+            let state =
+                adopt(Some(copied.clone()), &Startup { now, ..startup(clone.clone(), 2, 0) });
+            let step = resume(state, &boot(2), &policy, now);
+            let state = &step.state;
+            assert!(matches!(state.phase, Phase::Steady | Phase::Probing { .. }), "{name}");
+            let harmless = |effect: &Effect| matches!(effect, Effect::Check | Effect::Probe);
+            assert!(step.effects.iter().all(|(_, effect)| harmless(effect)), "{name}");
+            assert_ne!(state.nonce, TEMPLATES_NONCE, "{name}");
+            assert_eq!(state.identity.as_ref().unwrap().nonce_of(&templates_slot), None, "{name}");
+            assert_eq!((state.outage, &state.request), (None, &None), "{name}");
+            assert_eq!(state.denied, copied.denied, "{name}");
+            assert_eq!(state.staged.is_some(), copied.phase.word() == "applying", "{name}");
+            let also = explain(state, &policy, now).also;
+            let reported = also.iter().any(|verdict| verdict.code == "cycle-abandoned");
+            assert_eq!(reported, copied.phase.held().is_some(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_machine_keeps_its_cycle_and_its_nonce_in_any_phase() {
+    let moved = machine("id", "mac-1", "web-9", "ip-9");
+    let hot_swapped = machine("id", "mac-9", "web-1", "ip-1");
+    for (case, rows, current, in_boot) in [
+        ("renamed and moved across a reboot", stored_by(&template()), &moved, 2),
+        ("new hardware without a reboot", stored_by(&template()), &hot_swapped, 1),
+        ("stored by version 0.1", situations::all(), &moved, 2),
+    ] {
+        for Situation { name, state: stored, .. } in rows {
+            let state = adopt(Some(stored.clone()), &startup(current.clone(), in_boot, NOON));
+            assert_eq!(state.identity.as_ref().unwrap().fingerprint, *current, "{case}: {name}");
+            let rest = State { identity: stored.identity.clone(), outage: stored.outage, ..state };
+            assert_eq!(rest, stored, "{case}: {name}");
+        }
+    }
+}
+
+#[test]
+fn without_proof_a_machine_ends_its_cycle_but_queues_under_a_new_nonce() {
+    let no_hardware = machine("id", "", "web-1", "ip-1");
+    let templates_slot = Holder { nonce: TEMPLATES_NONCE.to_owned(), ..claims::holder("id") };
+    for Situation { name, state: stored, .. } in stored_by(&no_hardware) {
+        let state = adopt(Some(stored.clone()), &startup(no_hardware.clone(), 2, NOON));
+        assert_eq!(state.phase, stored.phase, "{name}");
+        assert_eq!(state.nonce != TEMPLATES_NONCE, is_waiting(&stored), "{name}");
+        let forgotten = state.identity.unwrap().nonce_of(&templates_slot).is_none();
+        assert_eq!(forgotten, is_waiting(&stored), "{name}");
+    }
+}
+
+#[test]
+fn perfect_copies_queue_under_different_nonces_and_recognise_only_their_own_slots() {
+    let steady = quiet(now(NOON, 0));
+    let queued = State { phase: Phase::Queued { job: job(None) }, ..steady.clone() };
+    assert!(joins_queue(&steady, &queued) && !joins_queue(&queued, &queued));
+    let mut state = queued;
+    renew_nonce(&mut state, "first".to_owned(), template());
+    renew_nonce(&mut state, "second".to_owned(), template());
+    assert_eq!(state.nonce, "second");
+    let identity = state.identity.unwrap();
+    for (nonce, boot_id, own) in [
+        ("first", "a boot", true),
+        ("fleet-lock", "first", true),
+        ("of a copy", "a boot", false),
+        ("fleet-lock", "of a copy", false),
+        // Clones made under version 0.1 share this one.
+        (&steady.nonce, "a boot", false),
+    ] {
+        let holder =
+            Holder { nonce: nonce.into(), boot_id: boot_id.into(), ..claims::holder("id") };
+        assert_eq!(identity.nonce_of(&holder).is_some(), own, "{nonce}, {boot_id}");
+    }
+}
+
+#[test]
+fn only_the_reboot_that_ends_provisioning_is_excused() {
+    let first = || startup(template(), 1, NOON);
+    let installed = adopt(None, &first());
+    let cloud = adopt(None, &Startup { cloud_instance: true, ..first() });
+    let other = startup(machine("id", "mac-0", "web-0", "ip-0"), 9, NOON - 86_400);
+    let clone = adopt(Some(adopt(None, &other)), &first());
+    let mut after_a_cycle = cloud.clone();
+    renew_nonce(&mut after_a_cycle, "nonce".to_owned(), template());
+    let rebooted = |state: &State, in_boot, minutes: i64| {
+        let state = adopt(Some(state.clone()), &startup(template(), in_boot, NOON + 60 * minutes));
+        State { boot_id: boot(in_boot), ..state }
+    };
+    for (case, state, minutes, reported) in [
+        ("cloud-init's first reboot", &cloud, 5, false),
+        ("the same after a restart of the agent", &rebooted(&cloud, 1, 1), 5, false),
+        ("a clone's first reboot", &clone, 5, false),
+        ("an hour later", &cloud, 60, true),
+        ("the second reboot", &rebooted(&cloud, 2, 1), 5, true),
+        ("after a cycle", &after_a_cycle, 5, true),
+        ("neither a clone nor a cloud instance", &installed, 5, true),
+    ] {
+        assert_eq!(rebooted(state, 3, minutes).outage.is_some(), reported, "{case}");
+    }
+}
+
+#[test]
+fn only_mac_addresses_that_outlast_a_boot_count() {
+    const LOCAL: &str = "52:54:00:00:00:01";
+    const VENDOR: &str = "00:1b:21:00:00:01";
+    let nspawn = Some("systemd-nspawn");
+    for (case, address, assigned, files, container, expected) in [
+        ("a virtual machine", LOCAL, "0", "device/x", None, LOCAL),
+        ("random by the kernel", LOCAL, "1", "device/x", None, ""),
+        ("set by configuration", LOCAL, "3", "device/x", None, ""),
+        ("all zero", "00:00:00:00:00:00", "0", "device/x", None, ""),
+        ("in a bond", LOCAL, "3", "device/x bonding_slave/perm_hwaddr", None, VENDOR),
+        ("a board with an address of its own", VENDOR, "0", "device/of_node", None, VENDOR),
+        ("a board without", LOCAL, "0", "device/of_node", None, ""),
+        ("an SR-IOV function", LOCAL, "0", "device/physfn", None, ""),
+        ("a veth on a host", LOCAL, "3", "", None, ""),
+        ("a container's uplink", LOCAL, "3", "", nspawn, LOCAL),
+        ("a random uplink", LOCAL, "1", "", Some("lxc"), ""),
+        ("a nested container's veth", LOCAL, "3", "master", nspawn, ""),
+        ("in Podman", LOCAL, "3", "", Some("podman"), ""),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let file = dir.path().join("eth0").join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, format!("{text}\n")).unwrap();
+        };
+        let attributes = [
+            ("address", address),
+            ("addr_assign_type", assigned),
+            ("ifindex", "2"),
+            ("iflink", "7"),
+        ];
+        for (name, text) in
+            attributes.into_iter().chain(files.split_whitespace().map(|name| (name, VENDOR)))
+        {
+            write(name, text);
+        }
+        assert_eq!(mac_addresses(dir.path(), container), set(expected), "{case}");
+    }
+    assert_eq!(mac_addresses(Path::new("/nonexistent"), None), set(""));
+}

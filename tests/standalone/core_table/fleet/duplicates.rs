@@ -1,0 +1,64 @@
+//! Machines that write the same record.
+
+use lockkeeper_core::{
+    doctor,
+    fleet::{
+        duplicates::{names, with_earlier_writers},
+        overview::{Fleet, Machine},
+        record::{NodeRecord, Report, Writer},
+    },
+};
+use support::builders::{NOON, wall};
+
+/// The stored record after these writes, each `NAME/INSTALLATION/BOOT/NUMBER OF ITS LAST CHECK`.
+fn stored_after(writes: &str) -> NodeRecord {
+    let write = |previous: Option<NodeRecord>, write: &str| {
+        let parts: Vec<&str> = write.split('/').collect();
+        let report = Report {
+            writer: Some(Writer { installation: parts[1].into(), boot: parts[2].into() }),
+            last_check: Some(wall(NOON + parts[3].parse::<i64>().unwrap())),
+            ..Report::default()
+        };
+        let record = NodeRecord {
+            name: parts[0].into(),
+            report: Some(Box::new(report)),
+            ..NodeRecord::default()
+        };
+        Some(with_earlier_writers(&record, previous.as_ref()))
+    };
+    writes.split(' ').fold(None, write).unwrap()
+}
+
+#[test]
+fn a_duplicate_is_told_from_a_reboot_a_rename_and_a_reinstallation() {
+    for (case, writes, expected) in [
+        ("reboots", "a/i/1/0 a/i/2/0 a/i/3/0", ""),
+        ("renames", "a/i/1/0 b/i/1/0 c/i/2/0", ""),
+        ("a reinstallation", "a/i/1/0 a/j/2/0", ""),
+        ("a recognised clone", "a/i/1/0 b/j/2/0", "a b"),
+        ("the template writes again", "a/i/1/0 b/j/2/0 a/i/1/1", "a b"),
+        ("two clones", "a/i/1/0 b/j/2/0 c/k/3/0", "a b c"),
+        ("a perfect copy looks like a reboot", "a/i/1/0 a/i/2/0", ""),
+        ("until the template writes again", "a/i/1/0 a/i/2/0 a/i/1/1", "a"),
+        ("the clone reboots", "a/i/1/0 b/j/2/0 b/j/3/0", "a b"),
+        ("the template is renamed", "a/i/1/0 b/j/2/0 c/i/3/0", "b c"),
+        ("two checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/1 b/j/2/2", "a b"),
+        ("three checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/2 b/j/2/3", ""),
+    ] {
+        assert_eq!(names(&stored_after(writes)).join(" "), expected, "{case}");
+    }
+}
+
+#[test]
+fn nodes_and_doctor_name_the_machines_and_the_fix() {
+    let machine = Machine::heard(stored_after("web-1/i/1/0 web\x1b-2/j/2/0"));
+    let sentence = machine.sentence();
+    assert!(sentence.contains("duplicate machine id") && sentence.contains("web-1"), "{sentence}");
+    assert!(sentence.contains("/etc/machine-id") && !sentence.contains('\x1b'), "{sentence}");
+    let mut findings = Vec::new();
+    let fleet = Fleet { machines: [("id".to_owned(), machine)].into(), ..Fleet::default() };
+    doctor::duplicates::add(&mut findings, &fleet);
+    assert!(doctor::in_trouble(&findings));
+    assert_eq!(findings[0].code, "duplicate-machine-id");
+    assert!(findings[0].commands[0].contains("/etc/machine-id"));
+}

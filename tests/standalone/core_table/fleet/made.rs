@@ -1,0 +1,58 @@
+//! Fleets for the tests.
+
+use lockkeeper_core::{
+    fleet::{
+        overview::{Fleet, Machine},
+        record::{NodeRecord, Pace, Report},
+    },
+    lock::semaphore::{Halt, Holder, SlotsView},
+};
+use support::builders::{NOON, wall};
+
+/// Adds or replaces a machine of the group `web` that is up to date and takes seven minutes.
+pub fn add(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut Report)) {
+    let mut report = Report {
+        verdict: "up-to-date".into(),
+        groups: vec!["web".into()],
+        last_check: Some(wall(NOON)),
+        pace: Pace { took: Some(420), ..Pace::default() },
+        ..Report::default()
+    };
+    edit(&mut report);
+    let record = NodeRecord {
+        name: name.into(),
+        text: "its sentence".into(),
+        service: "in-service".into(),
+        report: Some(Box::new(report)),
+        ..NodeRecord::default()
+    };
+    fleet.machines.insert(name.into(), Machine::heard(record));
+}
+
+pub fn web(fleet: &mut Fleet) -> &mut SlotsView {
+    fleet.groups.entry("web".into()).or_default()
+}
+
+pub fn holder(name: &str, overdue: bool) -> Holder {
+    Holder {
+        node: name.into(),
+        name: name.into(),
+        nonce: "n".into(),
+        since: wall(NOON - 60),
+        reason: "update".into(),
+        release: None,
+        boot_id: String::new(),
+        expected_secs: 60,
+        overdue,
+    }
+}
+
+pub fn halt(by: &str, since: i64) -> Halt {
+    Halt {
+        reason: "nginx is down".into(),
+        by: by.into(),
+        since: wall(since),
+        release: None,
+        expires: None,
+    }
+}

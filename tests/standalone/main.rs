@@ -1,0 +1,8 @@
+//! Tests that need only the built programs, temporary files and loopback ports.
+
+mod channel;
+mod config;
+mod core_cases;
+mod core_table;
+mod fuzzing;
+mod released;
