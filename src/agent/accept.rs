@@ -34,7 +34,7 @@ pub async fn decide(
     let executor = ExecutorProxy::new(bus).await.map_err(|error| chain(&error))?;
     let said = executor.verify(plan, is_failed).await.map_err(|error| chain(&error))?;
     let HealthReport { failing, mut missing, awaited, .. } =
-        serde_json::from_str(&said).map_err(|error| error.to_string())?;
+        said.parse().map_err(|error| error.to_string())?;
     let mut accepted = failing;
     accepted.extend(awaited.into_iter().filter(|one| one.missed).map(|one| one.text));
     if !request.names.is_empty() {
@@ -42,7 +42,7 @@ pub async fn decide(
         for typed in &request.names {
             names.extend(meant(&missing, typed)?);
         }
-        executor.excuse(&names).await.map_err(|error| chain(&error))?;
+        executor.excuse(names.clone()).await.map_err(|error| chain(&error))?;
         accepted = names.into_iter().map(str::to_owned).collect();
         missing.retain(|name| !accepted.contains(name));
         if !missing.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
-use lockkeeper_api::error::reply;
+use lockkeeper_api::{Json, error::reply};
 use lockkeeper_core::error::chain;
 use serde::de::DeserializeOwned;
 
@@ -24,7 +24,6 @@ pub(super) fn said(error: &zbus::Error) -> String {
     reply(error).map_or_else(|| chain(error), |(_, text)| text)
 }
 
-pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_json::from_str(text)
-        .map_err(|error| format!("the executor's answer is not understood: {error}"))
+pub(super) fn parse<T: DeserializeOwned>(answer: &Json<T>) -> Result<T, String> {
+    answer.parse().map_err(|error| format!("the executor's answer is not understood: {error}"))
 }

@@ -9,7 +9,10 @@ use lockkeeper_core::cycle::{
     verdict::Word,
 };
 use tokio::sync::{mpsc::UnboundedSender, watch};
-use zbus::{Connection, fdo, message::Header, names::BusName};
+use zbus::{
+    Connection, fdo,
+    names::{BusName, UniqueName},
+};
 
 use super::{input::Input, snapshot::Snapshot};
 
@@ -19,9 +22,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const LONGEST: usize = 200;
 
 /// The sender of a call. A restarted bus gives out the same names again, so its id is included.
-pub(super) fn caller(bus: &Connection, header: &Header<'_>) -> fdo::Result<Caller> {
-    let name =
-        header.sender().ok_or_else(|| fdo::Error::Failed("the call has no sender".into()))?;
+pub(super) fn caller(bus: &Connection, sender: Option<&UniqueName<'_>>) -> fdo::Result<Caller> {
+    let name = sender.ok_or_else(|| fdo::Error::Failed("the call has no sender".into()))?;
     Ok(Caller(format!("{}{name}", bus.server_guid())))
 }
 

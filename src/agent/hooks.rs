@@ -1,6 +1,7 @@
 //! The hooks of the cycle, as the agent has them run.
 
 use lockkeeper_api::{
+    Json,
     error::is_unknown_method,
     executor::{Cycle, ExecutorProxy, HooksReport},
 };
@@ -33,8 +34,8 @@ pub(super) async fn run(
     point: Point,
     cycle: &Cycle,
 ) -> Result<Option<String>, String> {
-    let cycle = serde_json::to_string(cycle).map_err(|error| error.to_string())?;
-    let report = match executor.run_hooks(point.word(), &cycle).await {
+    let cycle = Json::new(cycle).map_err(|error| error.to_string())?;
+    let report = match executor.run_hooks(point.word(), cycle).await {
         Ok(report) => parse(&report)?,
         // An executor from before an upgrade may not know how, and still be there: it owes none.
         Err(error) if point == Point::PostBoot && is_unknown_method(&error) => HooksReport::Done,

@@ -109,9 +109,7 @@ impl Look<'_> {
             executor.gone(node, name, instance).await
         };
         let said = said.await.map_err(|error| chain(&error));
-        let known = said.and_then(|said| {
-            serde_json::from_str::<Option<String>>(&said).map_err(|error| error.to_string())
-        });
+        let known = said.and_then(|said| said.parse().map_err(|error| error.to_string()));
         Ok(known.unwrap_or_else(|why| {
             warn!("whether {name} ({node}) is gone for good is not known: {why}");
             None

@@ -3,31 +3,33 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_api::{
-    AGENT_NAME, AGENT_PATH,
-    agent::{AcceptRequest, AcceptedDoc, LockDoc},
-    executor::{ExecutorProxy, PlanDetails},
+    AGENT_NAME, AGENT_PATH, Gate, Json,
+    agent::{
+        AcceptRequest, AcceptedDoc, ControlMethods, ControlObject, LockDoc, StatusDoc,
+        StatusMethods, StatusObject, StatusObjectSignals as _, SupplyDoc, TurnDoc,
+    },
+    executor::{Changelog, ExecutorProxy, PlanDetails},
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
     cycle::{
-        command::{Command, News},
+        command::{Caller, Command, News},
         event::{Ask, Event},
+        explain::Explanation,
         progress::Progress,
     },
     error::chain,
-    fleet::metrics,
-    lock::change::Change,
-    packages::{
-        denied::{Denials, Lift},
-        plan::PlanId,
-    },
+    fleet::{messages::outbox::Tested, metrics, overview::Fleet},
+    lock::{change::Change, history::Entry},
+    packages::{denied::Lift, plan::PlanId},
+    workloads::outlook::Outlook,
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{NodeRecord, SlotStore, StoreError};
 use lockkeeper_notify as notify;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::debug;
-use zbus::{Connection, fdo, message::Header, object_server::SignalEmitter};
+use zbus::{Connection, fdo, message::Header, names::UniqueName, object_server::SignalEmitter};
 
 use super::{
     accept, command,
@@ -47,33 +49,46 @@ pub(super) async fn serve(
     outbox: PathBuf,
 ) -> zbus::Result<()> {
     tokio::spawn(messages::send(outbox.clone(), snapshots.clone()));
-    let status = StatusInterface::new(snapshots.clone(), inputs.clone(), outbox);
-    let control = ControlInterface::new(snapshots.clone(), inputs.clone());
-    bus.object_server().at(AGENT_PATH, status).await?;
-    bus.object_server().at(AGENT_PATH, control).await?;
+    let server = Server { snapshots: snapshots.clone(), inputs: inputs.clone(), outbox };
+    bus.object_server().at(AGENT_PATH, StatusObject(server.clone())).await?;
+    bus.object_server().at(AGENT_PATH, ControlObject(server)).await?;
     tokio::spawn(signal_progress(bus.clone(), snapshots.clone()));
     tokio::spawn(command::watch(bus.clone(), snapshots.clone(), inputs));
     tokio::spawn(missed::watch(bus.clone(), snapshots));
     bus.request_name(AGENT_NAME).await
 }
 
-/// `org.lockkeeper1.Status`.
-#[derive(Debug)]
-pub(crate) struct StatusInterface {
+/// The gate of both interfaces.
+#[derive(Clone)]
+struct Server {
     snapshots: watch::Receiver<Snapshot>,
     inputs: UnboundedSender<Input>,
     outbox: PathBuf,
 }
 
-impl StatusInterface {
-    pub fn new(
-        snapshots: watch::Receiver<Snapshot>,
-        inputs: UnboundedSender<Input>,
-        outbox: PathBuf,
-    ) -> Self {
-        Self { snapshots, inputs, outbox }
-    }
+impl Gate for Server {
+    type Call = Call;
+    type Error = fdo::Error;
 
+    /// The bus has checked the caller's rights: its policy (`org.lockkeeper1.conf`) opens all of `Status` to
+    /// everyone, and all of `Control` to root and the group `lockkeeper`.
+    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> fdo::Result<Call> {
+        let Self { snapshots, inputs, outbox } = self.clone();
+        let sender = header.sender().map(UniqueName::to_owned);
+        Ok(Call { snapshots, inputs, outbox, bus: bus.clone(), sender })
+    }
+}
+
+/// One method call.
+struct Call {
+    snapshots: watch::Receiver<Snapshot>,
+    inputs: UnboundedSender<Input>,
+    outbox: PathBuf,
+    bus: Connection,
+    sender: Option<UniqueName<'static>>,
+}
+
+impl Call {
     /// Lets the driver see the store as it is now, and waits until it has.
     async fn look(&self) -> BTreeMap<String, NodeRecord> {
         let (store, groups) = {
@@ -91,71 +106,103 @@ impl StatusInterface {
         }
         nodes
     }
+
+    async fn ask(&self, ask: Ask) -> fdo::Result<()> {
+        self.wish(Event::Ask(ask)).await
+    }
+
+    fn refuse_during_cycle(&self) -> fdo::Result<()> {
+        let snapshot = self.snapshots.borrow();
+        let Some(job) = snapshot.state.phase.held() else { return Ok(()) };
+        let (phase, why) = (snapshot.state.phase.word(), &job.reason);
+        Err(failed(format!("a cycle is under way ({phase}, {why}): ask after it")))
+    }
+
+    async fn rollback_preview(&self) -> fdo::Result<RollbackPreview> {
+        self.refuse_during_cycle()?;
+        rollback::preview(&self.bus).await.map_err(failed)
+    }
+
+    async fn wish(&self, wish: Event) -> fdo::Result<()> {
+        let (reply, answer) = oneshot::channel();
+        let gone = |_| failed("the agent is stopping");
+        self.inputs.send(Input::Ask(wish, reply)).map_err(|_| failed("the agent is stopping"))?;
+        answer.await.map_err(gone)?.map_err(failed)
+    }
+
+    /// The caller's user name, for the journal.
+    async fn user(&self) -> String {
+        let user = async {
+            let daemon = fdo::DBusProxy::new(&self.bus).await.ok()?;
+            daemon.get_connection_unix_user(self.sender.clone()?.into()).await.ok()
+        };
+        match user.await {
+            Some(id) => node::user_name(id).unwrap_or_else(|| format!("user {id}")),
+            None => "somebody".to_owned(),
+        }
+    }
+
+    fn caller(&self) -> fdo::Result<Caller> {
+        command::caller(&self.bus, self.sender.as_ref())
+    }
 }
 
-#[zbus::interface(name = "org.lockkeeper1.Status")]
-impl StatusInterface {
-    async fn status(&self) -> fdo::Result<String> {
+impl StatusMethods for Call {
+    async fn status(&self) -> fdo::Result<Json<StatusDoc>> {
         let nodes = self.look().await;
         json(&self.snapshots.borrow().status(&nodes))
     }
 
-    async fn explain(&self) -> fdo::Result<String> {
+    async fn explain(&self) -> fdo::Result<Json<Explanation>> {
         self.look().await;
         json(&self.snapshots.borrow().explanation)
     }
 
-    fn progress(&self) -> fdo::Result<String> {
+    async fn progress(&self) -> fdo::Result<Json<Option<Progress>>> {
         json(&self.snapshots.borrow().progress)
     }
 
-    #[zbus(signal)]
-    async fn progressed(
-        emitter: &SignalEmitter<'_>,
-        doing: &str,
-        percent: u8,
-        step: &str,
-    ) -> zbus::Result<()>;
-
-    async fn nodes(&self) -> fdo::Result<String> {
+    async fn nodes(&self) -> fdo::Result<Json<BTreeMap<String, NodeRecord>>> {
         let store = self.snapshots.borrow().store.clone();
         json(&store.nodes().await.map_err(|error| store_failed(&error))?)
     }
 
-    async fn silent(&self) -> fdo::Result<String> {
+    async fn silent(&self) -> fdo::Result<Json<BTreeMap<String, u64>>> {
         let store = self.snapshots.borrow().store.clone();
         let fleet = store.fleet().await.map_err(|error| store_failed(&error))?;
-        let silent =
-            fleet.machines.iter().filter_map(|(node, machine)| Some((node, machine.silent_secs?)));
-        json(&silent.collect::<BTreeMap<_, _>>())
+        let silent = fleet
+            .machines
+            .into_iter()
+            .filter_map(|(node, machine)| Some((node, machine.silent_secs?)));
+        json(&silent.collect())
     }
 
-    async fn fleet(&self) -> fdo::Result<String> {
+    async fn fleet(&self) -> fdo::Result<Json<Fleet>> {
         let store = self.snapshots.borrow().store.clone();
         json(&store.fleet().await.map_err(|error| store_failed(&error))?)
     }
 
-    fn metrics(&self) -> String {
-        metrics::of_machine(&self.snapshots.borrow().record)
+    async fn metrics(&self) -> fdo::Result<String> {
+        Ok(metrics::of_machine(&self.snapshots.borrow().record))
     }
 
-    async fn message_problems(&self) -> fdo::Result<String> {
+    async fn message_problems(&self) -> fdo::Result<Json<Vec<String>>> {
         let store = self.snapshots.borrow().store.clone();
         let sends = !self.snapshots.borrow().notify.ways().is_empty();
         let problems = notify::problems(&store, sends.then_some(self.outbox.as_path())).await;
         json(&problems.map_err(|error| store_failed(&error))?)
     }
 
-    async fn details(&self, #[zbus(connection)] bus: &Connection) -> fdo::Result<String> {
-        let Some(plan) = staged(&self.snapshots) else { return json(&None::<PlanDetails>) };
-        match ExecutorProxy::new(bus).await?.describe(plan.as_str()).await {
+    async fn details(&self) -> fdo::Result<Json<Option<PlanDetails>>> {
+        let Some(plan) = staged(&self.snapshots) else { return json(&None) };
+        match ExecutorProxy::new(&self.bus).await?.describe(plan.as_str()).await {
             // It has gone meanwhile.
-            Err(error) if is_unknown(&error) => json(&None::<PlanDetails>),
-            answer => answer.map_err(|error| failed(chain(&error))),
+            Err(error) if is_unknown(&error) => json(&None),
+            answer => answer.map(Json::into_some).map_err(|error| failed(chain(&error))),
         }
     }
 
-    async fn history(&self, group: &str) -> fdo::Result<String> {
+    async fn history(&self, group: &str) -> fdo::Result<Json<Vec<Entry>>> {
         let (store, group) = store_and_group(&self.snapshots, group);
         json(&store.history(&group).await.map_err(|error| store_failed(&error))?)
     }
@@ -175,52 +222,15 @@ async fn signal_progress(bus: zbus::Connection, mut snapshots: watch::Receiver<S
             percent: 100,
             step: String::new(),
         });
-        if let Err(error) = StatusInterface::progressed(&emitter, &doing, percent, &step).await {
+        if let Err(error) = emitter.progressed(&doing, percent, &step).await {
             debug!("progress is not told: {error}");
         }
         told = now;
     }
 }
 
-/// `org.lockkeeper1.Control`. The bus policy lets only root and the group `lockkeeper` call it.
-#[derive(Debug)]
-pub(crate) struct ControlInterface {
-    snapshots: watch::Receiver<Snapshot>,
-    inputs: UnboundedSender<Input>,
-}
-
-impl ControlInterface {
-    pub fn new(snapshots: watch::Receiver<Snapshot>, inputs: UnboundedSender<Input>) -> Self {
-        Self { snapshots, inputs }
-    }
-
-    async fn ask(&self, ask: Ask) -> fdo::Result<()> {
-        self.wish(Event::Ask(ask)).await
-    }
-
-    fn refuse_during_cycle(&self) -> fdo::Result<()> {
-        let snapshot = self.snapshots.borrow();
-        let Some(job) = snapshot.state.phase.held() else { return Ok(()) };
-        let (phase, why) = (snapshot.state.phase.word(), &job.reason);
-        Err(failed(format!("a cycle is under way ({phase}, {why}): ask after it")))
-    }
-
-    async fn rollback_preview(&self, bus: &Connection) -> fdo::Result<RollbackPreview> {
-        self.refuse_during_cycle()?;
-        rollback::preview(bus).await.map_err(failed)
-    }
-
-    async fn wish(&self, wish: Event) -> fdo::Result<()> {
-        let (reply, answer) = oneshot::channel();
-        let gone = |_| failed("the agent is stopping");
-        self.inputs.send(Input::Ask(wish, reply)).map_err(|_| failed("the agent is stopping"))?;
-        answer.await.map_err(gone)?.map_err(failed)
-    }
-}
-
-#[zbus::interface(name = "org.lockkeeper1.Control")]
-impl ControlInterface {
-    async fn check(&self) -> fdo::Result<String> {
+impl ControlMethods for Call {
+    async fn check(&self) -> fdo::Result<Json<SupplyDoc>> {
         let mut snapshots = self.snapshots.clone();
         let stopping = |_| failed("the agent is stopping");
         let begun_before = snapshots.borrow().state.supply.checks;
@@ -237,18 +247,14 @@ impl ControlInterface {
         }
     }
 
-    async fn changelogs(
-        &self,
-        package: &str,
-        #[zbus(connection)] bus: &Connection,
-    ) -> fdo::Result<String> {
+    async fn changelogs(&self, package: &str) -> fdo::Result<Json<Vec<Changelog>>> {
         let plan = staged(&self.snapshots).ok_or_else(|| failed("nothing is staged"))?;
-        let answer = ExecutorProxy::new(bus).await?.changelogs(plan.as_str(), package).await;
+        let answer = ExecutorProxy::new(&self.bus).await?.changelogs(plan.as_str(), package).await;
         answer.map_err(|error| failed(chain(&error)))
     }
 
-    async fn workloads(&self, #[zbus(connection)] bus: &Connection) -> fdo::Result<String> {
-        let answer = ExecutorProxy::new(bus).await?.workloads().await;
+    async fn workloads(&self) -> fdo::Result<Json<Outlook>> {
+        let answer = ExecutorProxy::new(&self.bus).await?.workloads().await;
         answer.map_err(|error| failed(chain(&error)))
     }
 
@@ -256,18 +262,12 @@ impl ControlInterface {
         self.ask(Ask::Apply).await
     }
 
-    async fn preview_rollback(&self, #[zbus(connection)] bus: &Connection) -> fdo::Result<String> {
-        json(&self.rollback_preview(bus).await?)
+    async fn preview_rollback(&self) -> fdo::Result<Json<RollbackPreview>> {
+        json(&self.rollback_preview().await?)
     }
 
-    async fn roll_back(
-        &self,
-        plan: &str,
-        now: bool,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<()> {
-        let (preview, by) = (self.rollback_preview(bus).await?, caller(bus, &header).await);
+    async fn roll_back(&self, plan: &str, now: bool) -> fdo::Result<()> {
+        let (preview, by) = (self.rollback_preview().await?, self.user().await);
         let request = rollback::request(preview, plan, now, &by).map_err(failed)?;
         self.wish(Event::RollBack(request)).await
     }
@@ -280,52 +280,35 @@ impl ControlInterface {
         self.ask(Ask::Rehearse { now }).await
     }
 
-    async fn accept(
-        &self,
-        request: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<String> {
-        let request: AcceptRequest = serde_json::from_str(request)
+    async fn accept(&self, request: Json<AcceptRequest>) -> fdo::Result<Json<AcceptedDoc>> {
+        let request = request
+            .parse()
             .map_err(|error| fdo::Error::InvalidArgs(format!("not a request: {error}")))?;
-        let by = caller(bus, &header).await;
+        let by = self.user().await;
         let snapshot = self.snapshots.borrow().clone();
-        let (wish, doc) = accept::decide(bus, &snapshot, by, request).await.map_err(failed)?;
+        let (wish, doc) =
+            accept::decide(&self.bus, &snapshot, by, request).await.map_err(failed)?;
         let Some(wish) = wish else { return json(&doc) };
         self.wish(wish).await?;
         json(&AcceptedDoc { resumed: accept::resume(&snapshot).await.map_err(failed)?, ..doc })
     }
 
-    async fn begin_turn(
-        &self,
-        reason: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<()> {
-        let reason = command::reason(reason, &caller(bus, &header).await)?;
-        let caller = command::caller(bus, &header)?;
+    async fn begin_turn(&self, reason: &str) -> fdo::Result<()> {
+        let reason = command::reason(reason, &self.user().await)?;
+        let caller = self.caller()?;
         self.wish(Event::Command(News::Asked(Command { caller, reason }))).await
     }
 
-    #[allow(clippy::needless_pass_by_value, reason = "as zbus calls it")]
-    fn turn(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<String> {
-        json(&command::turn(&self.snapshots.borrow(), &command::caller(bus, &header)?))
+    async fn turn(&self) -> fdo::Result<Json<TurnDoc>> {
+        json(&command::turn(&self.snapshots.borrow(), &self.caller()?))
     }
 
-    async fn end_turn(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<String> {
-        self.wish(Event::Command(News::Ended(command::caller(bus, &header)?))).await?;
-        self.turn(bus, header)
+    async fn end_turn(&self) -> fdo::Result<Json<TurnDoc>> {
+        self.wish(Event::Command(News::Ended(self.caller()?))).await?;
+        self.turn().await
     }
 
-    async fn notify_test(&self) -> fdo::Result<String> {
+    async fn notify_test(&self) -> fdo::Result<Json<Vec<Tested>>> {
         let snapshot = self.snapshots.borrow().clone();
         json(&messages::courier(&snapshot).test(&snapshot.name).await.map_err(failed)?)
     }
@@ -334,31 +317,30 @@ impl ControlInterface {
         self.ask(Ask::Cancel).await
     }
 
-    async fn allow(
-        &self,
-        name: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> fdo::Result<String> {
+    async fn allow(&self, name: &str) -> fdo::Result<Json<Lift>> {
         self.refuse_during_cycle()?;
         let plans = self.snapshots.borrow().state.denied.keys().cloned().collect();
-        let executor = ExecutorProxy::new(bus).await?;
+        let executor = ExecutorProxy::new(&self.bus).await?;
         let said = executor.denied().await.map_err(|error| failed(chain(&error)))?;
-        let denials: Denials = serde_json::from_str(&said).map_err(|e| failed(e.to_string()))?;
-        let by = caller(bus, &header).await;
+        let denials = said.parse().map_err(|e| failed(e.to_string()))?;
+        let by = self.user().await;
         let lift = Lift { by, ..denials.named(&plans, name).map_err(failed)? };
         // First what may fail: half of it would be a release without its plans.
-        let lifted = json(&lift)?;
-        executor.allow(&lifted).await.map_err(|error| failed(chain(&error)))?;
+        executor.allow(json(&lift)?).await.map_err(|error| failed(chain(&error)))?;
         for plan in &lift.plans {
             self.wish(Event::Allow(plan.clone())).await?;
         }
         self.ask(Ask::Check).await?;
-        Ok(lifted)
+        json(&lift)
     }
 
-    async fn admin(&self, group: &str, change: &str) -> fdo::Result<String> {
-        let change: Change = serde_json::from_str(change)
+    async fn admin(
+        &self,
+        group: &str,
+        change: Json<Change>,
+    ) -> fdo::Result<Json<(LockDoc, LockDoc)>> {
+        let change = change
+            .parse()
             .map_err(|error| fdo::Error::InvalidArgs(format!("not a change: {error}")))?;
         let (store, group) = store_and_group(&self.snapshots, group);
         let before = store.view(std::slice::from_ref(&group)).await;
@@ -366,19 +348,7 @@ impl ControlInterface {
         let after = store.admin(&group, &change).await.map_err(|error| store_failed(&error))?;
         let documents = [before.unwrap_or_default(), after]
             .map(|view| LockDoc::of(&group, &view, Some(now().wall), |_| String::new()));
-        json(&documents)
-    }
-}
-
-/// Who calls, for the journal.
-async fn caller(bus: &Connection, header: &Header<'_>) -> String {
-    let user = async {
-        let daemon = fdo::DBusProxy::new(bus).await.ok()?;
-        daemon.get_connection_unix_user(header.sender()?.clone().into()).await.ok()
-    };
-    match user.await {
-        Some(id) => node::user_name(id).unwrap_or_else(|| format!("user {id}")),
-        None => "somebody".to_owned(),
+        json(&documents.into())
     }
 }
 
@@ -398,8 +368,8 @@ fn store_and_group(snapshots: &watch::Receiver<Snapshot>, group: &str) -> (Arc<S
     (snapshot.store.clone(), group)
 }
 
-fn json(document: &impl serde::Serialize) -> fdo::Result<String> {
-    serde_json::to_string(document).map_err(|error| failed(error.to_string()))
+fn json<T: serde::Serialize>(document: &T) -> fdo::Result<Json<T>> {
+    Json::new(document).map_err(|error| failed(error.to_string()))
 }
 
 /// A refusal is `Failed`; a store that cannot be used is `IOError`: another exit code of `rebootctl`.

@@ -3,15 +3,31 @@
 //! `org.lockkeeper1.Status` is for everyone; `org.lockkeeper1.Control` is for root and the group
 //! `lockkeeper` (the bus policy says so, interface by interface).
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::{command::Turn, progress::Progress, state::LastCycle, verdict::Verdict},
-    lock::semaphore::{Halt, SlotsView, Ticket},
-    packages::{choice::KeptBack, plan::Plan},
+    cycle::{
+        command::Turn, explain::Explanation, progress::Progress, state::LastCycle, verdict::Verdict,
+    },
+    fleet::{messages::outbox::Tested, overview::Fleet, record::NodeRecord},
+    lock::{
+        change::Change,
+        history::Entry,
+        semaphore::{Halt, SlotsView, Ticket},
+    },
+    packages::{choice::KeptBack, denied::Lift, plan::Plan},
+    workloads::outlook::Outlook,
 };
 use serde::{Deserialize, Serialize};
+use zbus::fdo;
 
-use super::executor::PlanDetails;
+use crate::{
+    Json,
+    executor::{Changelog, PlanDetails},
+    interface::interface,
+    rollback::RollbackPreview,
+};
 
 /// Format of [`StatusDoc`].
 pub const SCHEMA: u32 = 1;
@@ -229,86 +245,72 @@ impl LockDoc {
     }
 }
 
-/// What everyone may ask.
-#[zbus::proxy(
-    interface = "org.lockkeeper1.Status",
-    default_service = "org.lockkeeper1",
-    default_path = "/org/lockkeeper1"
-)]
-pub trait Status {
-    /// A [`StatusDoc`] as JSON.
-    fn status(&self) -> zbus::Result<String>;
-    /// An [`Explanation`](lockkeeper_core::cycle::explain::Explanation) as JSON.
-    fn explain(&self) -> zbus::Result<String>;
-    /// More about the plan that is staged: a [`PlanDetails`] as JSON, or null.
-    fn details(&self) -> zbus::Result<String>;
-    /// How far staging or installing has come: a [`Progress`] as JSON, or null. Cheap to ask.
-    fn progress(&self) -> zbus::Result<String>;
-    /// It has come further; at most once a second. `doing` is empty when the work has ended.
-    #[zbus(signal)]
-    fn progressed(&self, doing: &str, percent: u8, step: &str) -> zbus::Result<()>;
-    /// All nodes' records as JSON (node id → record).
-    fn nodes(&self) -> zbus::Result<String>;
-    /// The nodes that are not heard, each with for how many seconds at least, as JSON.
-    fn silent(&self) -> zbus::Result<String>;
+interface! {
+    name: "org.lockkeeper1.Status", service: "org.lockkeeper1", path: "/org/lockkeeper1",
+    error: fdo::Error, client: Status, methods: StatusMethods, object: StatusObject;
 
-    /// All machines and groups: a [`Fleet`](lockkeeper_core::fleet::overview::Fleet) as JSON.
-    fn fleet(&self) -> zbus::Result<String>;
-
+    /// The state of this node and of its locks.
+    fn status() -> Json<StatusDoc>;
+    /// Why the agent acts or waits.
+    fn explain() -> Json<Explanation>;
+    /// More about the plan that is staged.
+    fn details() -> Json<Option<PlanDetails>>;
+    /// How far staging or installing has come. Cheap to ask.
+    fn progress() -> Json<Option<Progress>>;
+    /// All nodes' records, by node id.
+    fn nodes() -> Json<BTreeMap<String, NodeRecord>>;
+    /// The nodes that are not heard, each with for how many seconds at least.
+    fn silent() -> Json<BTreeMap<String, u64>>;
+    /// All machines and groups.
+    fn fleet() -> Json<Fleet>;
     /// This machine's metrics, in Prometheus's text format.
-    fn metrics(&self) -> zbus::Result<String>;
+    fn metrics() -> String;
+    /// Why messages do not arrive, whoever sends them: sentences.
+    fn message_problems() -> Json<Vec<String>>;
+    /// What happened to a group (empty: the first of this node's), the oldest first.
+    fn history(group: &str) -> Json<Vec<Entry>>;
 
-    /// Why messages do not arrive, whoever sends them: a JSON list of sentences.
-    fn message_problems(&self) -> zbus::Result<String>;
-    /// What happened to a group (empty: the first of this node's), the oldest first: a JSON list of
-    /// [`Entry`](lockkeeper_core::lock::history::Entry).
-    fn history(&self, group: &str) -> zbus::Result<String>;
+    signals {
+        /// It has come further; at most once a second. `doing` is empty when the work has ended.
+        fn progressed(doing: &str, percent: u8, step: &str);
+    }
 }
 
-/// What root and the group `lockkeeper` may ask.
-#[zbus::proxy(
-    interface = "org.lockkeeper1.Control",
-    default_service = "org.lockkeeper1",
-    default_path = "/org/lockkeeper1"
-)]
-pub trait Control {
-    /// What is new in a package of the staged plan (empty: in all of them): a JSON list of
-    /// [`Changelog`](super::executor::Changelog).
-    fn changelogs(&self, package: &str) -> zbus::Result<String>;
-    /// What becomes of everything that runs in a reboot: an [`Outlook`](lockkeeper_core::workloads::outlook::Outlook) as
-    /// JSON.
-    fn workloads(&self) -> zbus::Result<String>;
-    /// Checks, and stages what is found; answers when that is done: a [`SupplyDoc`] as JSON.
-    fn check(&self) -> zbus::Result<String>;
-    /// Has what is staged installed now, and the machine rebooted only if that is needed.
-    fn apply(&self) -> zbus::Result<()>;
-    /// Previews the rollback of the last confirmed update: a
-    /// [`RollbackPreview`](super::rollback::RollbackPreview) as JSON.
-    fn preview_rollback(&self) -> zbus::Result<String>;
-    /// Requests that rollback. `plan`: the id in the preview; `now`: outside the windows too.
-    fn roll_back(&self, plan: &str, now: bool) -> zbus::Result<()>;
-    /// Asks for a reboot; `now`: outside the windows too.
-    fn reboot(&self, now: bool) -> zbus::Result<()>;
-    /// Asks for the same without any update, to see what survives a reboot.
-    fn rehearse(&self, now: bool) -> zbus::Result<()>;
-    /// Takes this machine as it is after an update or a reboot that failed. `request`: an [`AcceptRequest`];
-    /// answers with an [`AcceptedDoc`].
-    fn accept(&self, request: &str) -> zbus::Result<String>;
-    /// Asks for a slot and a drain, for a command that the caller runs. The turn belongs to this connection.
-    fn begin_turn(&self, reason: &str) -> zbus::Result<()>;
-    /// How far the caller's turn has come: a [`TurnDoc`] as JSON. Cheap to ask.
-    fn turn(&self) -> zbus::Result<String>;
-    /// Says that the caller's command has ended, or will not be started. Answers like `Turn`.
-    fn end_turn(&self) -> zbus::Result<String>;
-    /// Cancels a requested reboot or rollback.
-    fn cancel(&self) -> zbus::Result<()>;
+interface! {
+    name: "org.lockkeeper1.Control", service: "org.lockkeeper1", path: "/org/lockkeeper1",
+    error: fdo::Error, client: Control, methods: ControlMethods, object: ControlObject;
 
-    /// Sends a test message on every way: a JSON list of [`Tested`](lockkeeper_notify::Tested).
-    fn notify_test(&self) -> zbus::Result<String>;
+    /// What is new in a package of the staged plan (empty: in all of them).
+    fn changelogs(package: &str) -> Json<Vec<Changelog>>;
+    /// What becomes of everything that runs in a reboot.
+    fn workloads() -> Json<Outlook>;
+    /// Checks, and stages what is found; answers when that is done.
+    fn check() -> Json<SupplyDoc>;
+    /// Has what is staged installed now, and the machine rebooted only if that is needed.
+    fn apply();
+    /// Previews the rollback of the last confirmed update.
+    fn preview_rollback() -> Json<RollbackPreview>;
+    /// Requests that rollback. `plan`: the id in the preview; `now`: outside the windows too.
+    fn roll_back(plan: &str, now: bool);
+    /// Asks for a reboot; `now`: outside the windows too.
+    fn reboot(now: bool);
+    /// Asks for the same without any update, to see what survives a reboot.
+    fn rehearse(now: bool);
+    /// Takes this machine as it is after an update or a reboot that failed.
+    fn accept(request: Json<AcceptRequest>) -> Json<AcceptedDoc>;
+    /// Asks for a slot and a drain, for a command that the caller runs. The turn belongs to this connection.
+    fn begin_turn(reason: &str);
+    /// How far the caller's turn has come. Cheap to ask.
+    fn turn() -> Json<TurnDoc>;
+    /// Says that the caller's command has ended, or will not be started. Answers like `Turn`.
+    fn end_turn() -> Json<TurnDoc>;
+    /// Cancels a requested reboot or rollback.
+    fn cancel();
+    /// Sends a test message on every way.
+    fn notify_test() -> Json<Vec<Tested>>;
     /// Lets what failed here be tried again, and checks: a version, the first digits of a plan or an image,
-    /// or an image's name. Answers with a [`Lift`](lockkeeper_core::packages::denied::Lift) as JSON.
-    fn allow(&self, name: &str) -> zbus::Result<String>;
-    /// Makes a [`Change`](lockkeeper_core::lock::change::Change), as JSON, in a group (empty: the first of this
-    /// node's); answers with the lock's document before and after (JSON list).
-    fn admin(&self, group: &str, change: &str) -> zbus::Result<String>;
+    /// or an image's name.
+    fn allow(name: &str) -> Json<Lift>;
+    /// Makes a change in a group (empty: the first of this node's); answers with the lock before and after.
+    fn admin(group: &str, change: Json<Change>) -> Json<(LockDoc, LockDoc)>;
 }

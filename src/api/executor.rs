@@ -1,21 +1,31 @@
-//! The executor's D-Bus interface `org.lockkeeper1.Executor`: its documents and the client side.
+//! The executor's D-Bus interface `org.lockkeeper1.Executor`: its documents and methods.
 //!
 //! Each document travels as one JSON text: the two programs come from one package, and a text shows
 //! up readable in `busctl monitor`.
 
 use lockkeeper_core::{
-    channel::followed,
-    cycle::{state::Cause, verdict::Verdict},
+    channel::{followed, paced::Paced},
+    container_images::pull,
+    cycle::{progress::Progress, state::Cause, verdict::Verdict},
     images::Name,
     packages::{
+        canary::Ripe,
         choice::KeptBack,
+        denied::{Denials, Lift},
         plan::{Plan, PlanId},
+        stalled::Script,
+        unfinished::Unfinished,
     },
     reboot::stale::Report,
-    workloads::health::Evidence,
+    workloads::{
+        health::{Awaited, Evidence, HealthReport},
+        outlook::Outlook,
+    },
 };
 use semver::Version;
 use serde::{Deserialize, Serialize};
+
+use crate::{Json, JsonOrEmpty, error::Error, interface::interface, rollback::RollbackPreview};
 
 /// Answer of `Check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,111 +262,95 @@ pub enum HooksReport {
     },
 }
 
-/// The executor as the agent calls it.
-#[zbus::proxy(
-    interface = "org.lockkeeper1.Executor",
-    default_service = "org.lockkeeper1.Executor",
-    default_path = "/org/lockkeeper1/Executor"
-)]
-pub trait Executor {
-    /// Refreshes private package lists and says what to install: a [`CheckReport`]. `verified`: what
-    /// the canary group allows, a [`Ripe`](lockkeeper_core::packages::canary::Ripe); empty where none is followed.
-    /// `paced`: what a server lets this node have next, a
-    /// [`Paced`](lockkeeper_core::channel::paced::Paced); empty where none is asked.
-    fn check(&self, verified: &str, paced: &str) -> zbus::Result<String>;
-    /// What is remembered of releases: a [`Memory`](followed::Memory).
-    fn releases(&self) -> zbus::Result<String>;
-    /// What failed here and is not tried again: a [`Denials`](lockkeeper_core::packages::denied::Denials).
-    fn denied(&self) -> zbus::Result<String>;
-    /// Lets it be tried again. `lift`: a [`Lift`](lockkeeper_core::packages::denied::Lift); its plans are the agent's.
-    fn allow(&self, lift: &str) -> zbus::Result<()>;
+interface! {
+    name: "org.lockkeeper1.Executor", service: "org.lockkeeper1.Executor", path: "/org/lockkeeper1/Executor",
+    error: Error, client: Executor, methods: ExecutorMethods, object: ExecutorObject;
+
+    /// Refreshes private package lists and says what to install. `verified`: what the canary group allows, if one
+    /// is followed. `paced`: what a server lets this node have next, if one is asked.
+    fn check(verified: JsonOrEmpty<Ripe>, paced: JsonOrEmpty<Paced>) -> Json<CheckReport>;
+    /// What is remembered of releases.
+    fn releases() -> Json<followed::Memory>;
+    /// What failed here and is not tried again.
+    fn denied() -> Json<Denials>;
+    /// Lets it be tried again. The plans in `lift` are the agent's.
+    fn allow(lift: Json<Lift>);
     /// Does not hold it against the node any more that these are missing or failing: names as `Verify` has
     /// them.
-    fn excuse(&self, names: &[&str]) -> zbus::Result<()>;
-    /// What the staging of a plan has found out: a [`PlanDetails`].
-    fn describe(&self, plan: &str) -> zbus::Result<String>;
-    /// What is new in a package of a plan (empty: in all of them): a JSON list of [`Changelog`].
-    fn changelogs(&self, plan: &str, package: &str) -> zbus::Result<String>;
+    fn excuse(names: Vec<&str>);
+    /// What the staging of a plan has found out.
+    fn describe(plan: &str) -> Json<PlanDetails>;
+    /// What is new in a package of a plan (empty: in all of them).
+    fn changelogs(plan: &str, package: &str) -> Json<Vec<Changelog>>;
     /// Downloads, verifies and publishes the stage of a plan that `Check` has answered. Idempotent.
-    fn stage(&self, plan: &str) -> zbus::Result<()>;
-    /// What must be fetched for a plan that is an image: [`Lacks`]. What the slots have of it is copied, which
-    /// takes a while.
-    fn lacks(&self, plan: &str) -> zbus::Result<String>;
-    /// Takes in the pieces of an image through a pipe, as
-    /// [`wire`](lockkeeper_pieces::wire) has them, and publishes its slot.
-    fn take_image(&self, plan: &str, pieces: zbus::Fd<'_>) -> zbus::Result<()>;
-    /// Pulls the images that running containers name, as far as the configuration says so: an
-    /// [`image::Report`](lockkeeper_core::container_images::pull::Report). What the names stand for does not change.
-    fn pull_images(&self) -> zbus::Result<String>;
+    fn stage(plan: &str);
+    /// What must be fetched for a plan that is an image. What the slots have of it is copied, which takes a while.
+    fn lacks(plan: &str) -> Json<Lacks>;
+    /// Takes in the pieces of an image through a pipe, in the format of `lockkeeper_pieces::wire`, and publishes
+    /// its slot.
+    fn take_image(plan: &str, pieces: zbus::OwnedFd);
+    /// Pulls the images that running containers name, as far as the configuration says so. What the names stand
+    /// for does not change.
+    fn pull_images() -> Json<pull::Report>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `Lacks`, and for `TakeImage`, which ends when its pipe is closed.
-    fn cancel_downloads(&self) -> zbus::Result<()>;
-    /// How far work on a plan has come: a [`Progress`](lockkeeper_core::cycle::progress::Progress), or null.
-    fn progress(&self, plan: &str) -> zbus::Result<String>;
-    /// The maintainer script that an installation, a rollback or a repair runs now: a
-    /// [`Script`](lockkeeper_core::packages::stalled::Script), or null.
-    fn running_script(&self) -> zbus::Result<String>;
+    fn cancel_downloads();
+    /// How far work on a plan has come.
+    fn progress(plan: &str) -> Json<Option<Progress>>;
+    /// The maintainer script that an installation, a rollback or a repair runs now.
+    fn running_script() -> Json<Option<Script>>;
     /// What the rules in force, or its release, have against beginning a plan, or else (`plan` is empty) what
-    /// slots have against a reboot: a sentence, or null.
-    fn against(&self, plan: &str) -> zbus::Result<String>;
-    /// Who installs packages now, and what was left half done: an
-    /// [`Unfinished`](lockkeeper_core::packages::unfinished::Unfinished).
-    fn unfinished(&self) -> zbus::Result<String>;
+    /// slots have against a reboot: a sentence.
+    fn against(plan: &str) -> Json<Option<String>>;
+    /// Who installs packages now, and what was left half done.
+    fn unfinished() -> Json<Unfinished>;
     /// Finishes what dpkg was cut off in, as far as it goes, in a transient unit, and waits for it.
-    fn repair(&self) -> zbus::Result<()>;
+    fn repair();
     /// Installs exactly a staged plan in a transient unit and waits for it; attaches to it when it
-    /// runs already; answers again when it has ended: an [`ApplyReport`].
-    fn apply(&self, plan: &str) -> zbus::Result<String>;
-    /// As [`Executor::reboot`], into a boot that installs exactly a staged plan and then reboots.
-    fn apply_at_boot(&self, plan: &str, boot_id: &str) -> zbus::Result<String>;
-    /// What has come of a plan that a boot was to install; what was cut off there is finished as by
-    /// [`Executor::apply`]: an [`ApplyReport`].
-    fn finish(&self, plan: &str) -> zbus::Result<String>;
-    /// Goes back from a plan to exactly what was installed before, in a transient unit, as
-    /// [`Executor::apply`] does: an [`UndoAnswer`].
-    fn undo(&self, plan: &str) -> zbus::Result<String>;
-    /// Previews the rollback of the last confirmed update: a
-    /// [`RollbackPreview`](super::rollback::RollbackPreview).
-    fn preview_rollback(&self) -> zbus::Result<String>;
-    /// As [`Executor::undo`], for the last confirmed update. Its versions are denied.
-    fn roll_back(&self, plan: &str) -> zbus::Result<String>;
-    /// Is a reboot needed? An [`Evidence`].
-    fn reboot_evidence(&self) -> zbus::Result<String>;
+    /// runs already; answers again when it has ended.
+    fn apply(plan: &str) -> Json<ApplyReport>;
+    /// As `Reboot`, into a boot that installs exactly a staged plan and then reboots.
+    fn apply_at_boot(plan: &str, boot_id: &str) -> Json<RebootReport>;
+    /// What has come of a plan that a boot was to install; what was cut off there is finished as by `Apply`.
+    fn finish(plan: &str) -> Json<ApplyReport>;
+    /// Goes back from a plan to exactly what was installed before, in a transient unit, as `Apply` does.
+    fn undo(plan: &str) -> Json<UndoAnswer>;
+    /// Previews the rollback of the last confirmed update.
+    fn preview_rollback() -> Json<RollbackPreview>;
+    /// As `Undo`, for the last confirmed update. Its versions are denied.
+    fn roll_back(plan: &str) -> Json<UndoAnswer>;
+    /// Is a reboot needed?
+    fn reboot_evidence() -> Json<Evidence>;
     /// Tells whoever is logged in that the machine is about to be disturbed, in so many seconds.
-    fn announce(&self, secs: u64) -> zbus::Result<()>;
-    /// What becomes of everything that runs in a reboot: an [`Outlook`](lockkeeper_core::workloads::outlook::Outlook).
-    fn workloads(&self) -> zbus::Result<String>;
+    fn announce(secs: u64);
+    /// What becomes of everything that runs in a reboot.
+    fn workloads() -> Json<Outlook>;
     /// Writes down durably what is running; replaces the last record.
-    fn record(&self) -> zbus::Result<()>;
+    fn record();
     /// Runs the hooks of a [`Point`](lockkeeper_core::cycle::hook::Point), as far as they are due, each within
-    /// its limit: a [`HooksReport`]. `cycle`: a [`Cycle`].
-    fn run_hooks(&self, point: &str, cycle: &str) -> zbus::Result<String>;
-    /// Whether the admin's programs in `gone.d` know that a machine that is not heard is gone for good: a
-    /// sentence, or null.
-    fn gone(&self, node: &str, name: &str, instance: &str) -> zbus::Result<String>;
+    /// its limit.
+    fn run_hooks(point: &str, cycle: Json<Cycle>) -> Json<HooksReport>;
+    /// Whether the admin's programs in `gone.d` know that a machine that is not heard is gone for good: a sentence.
+    fn gone(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
     /// After an update without a reboot: restarts the services that use files which `plan` has
-    /// replaced, and waits for each, the agent last. Answers with what is left: a
-    /// [`Report`].
-    fn restart_stale(&self, plan: &str) -> zbus::Result<String>;
+    /// replaced, and waits for each, the agent last. Answers with what is left.
+    fn restart_stale(plan: &str) -> Json<Report>;
     /// Starts what the record has and what does not run, waiting for each; answers with the names
-    /// it started (JSON list of text). `grace_secs`: how long to let systemd and the engines do it.
-    fn restore(&self, grace_secs: u64) -> zbus::Result<String>;
-    /// Starts once more what was down at the last look ([`Self::verify`]), each after a pause that grows; answers
-    /// with the names it started (JSON list of text).
-    fn restore_again(&self) -> zbus::Result<String>;
+    /// it started. `grace_secs`: how long to let systemd and the engines do it.
+    fn restore(grace_secs: u64) -> Json<Vec<String>>;
+    /// Starts once more what was down at the last `Verify`, each after a pause that grows; answers with the
+    /// names it started.
+    fn restore_again() -> Json<Vec<String>>;
     /// Compares the node with the record (and `plan`, when not empty, with the installed versions;
-    /// `or_undone`: it is well, too, when all its packages are what they were before):
-    /// a [`lockkeeper_core::workloads::health::HealthReport`].
-    fn verify(&self, plan: &str, or_undone: bool) -> zbus::Result<String>;
-    /// What systemd and the container engines still wait for, which an undo or a reboot would interrupt: a
-    /// JSON list of [`lockkeeper_core::workloads::health::Awaited`].
-    fn awaited(&self) -> zbus::Result<String>;
-    /// What is at work and would be cut off if the node were disturbed now, jobs and deployments too: a JSON
-    /// list of sentences.
-    fn at_work(&self) -> zbus::Result<String>;
+    /// `or_undone`: it is well, too, when all its packages are what they were before).
+    fn verify(plan: &str, or_undone: bool) -> Json<HealthReport>;
+    /// What systemd and the container engines still wait for, which an undo or a reboot would interrupt.
+    fn awaited() -> Json<Vec<Awaited>>;
+    /// What is at work and would be cut off if the node were disturbed now, jobs and deployments too: sentences.
+    fn at_work() -> Json<Vec<String>>;
     /// The node is good on `plan` (may be empty): forget the stage and the record.
-    fn confirm(&self, plan: &str) -> zbus::Result<()>;
-    /// Reboots through logind, if `boot_id` is still the running boot: a [`RebootReport`]. `by_hand`:
-    /// somebody asks for it, so it is a full one whatever is allowed.
-    fn reboot(&self, boot_id: &str, by_hand: bool) -> zbus::Result<String>;
+    fn confirm(plan: &str);
+    /// Reboots through logind, if `boot_id` is still the running boot. `by_hand`: somebody asks for it, so it is
+    /// a full one whatever is allowed.
+    fn reboot(boot_id: &str, by_hand: bool) -> Json<RebootReport>;
 }

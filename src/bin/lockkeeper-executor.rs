@@ -192,9 +192,6 @@ fn layout() -> Layout {
     Layout::system(Path::new(EXECUTOR_STATE))
 }
 
-/// What was decided is carried out, also when the configuration was broken since.
 fn lock_wait() -> Duration {
-    let packages = Rules::read(ROOT.as_ref())
-        .map_or_else(|| Settings::default().packages, |rules| rules.packages);
-    packages.lock_wait
+    Rules::packages_or_default(ROOT.as_ref()).lock_wait
 }

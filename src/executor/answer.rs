@@ -1,10 +1,10 @@
 //! Arguments and answers of the D-Bus service.
 
-use lockkeeper_api::error::Error;
+use lockkeeper_api::{Json, error::Error};
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 use lockkeeper_host::boot;
 use lockkeeper_packages::PackageError;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use tracing::warn;
 
 /// A plan id from outside.
@@ -22,14 +22,13 @@ pub(super) fn valid_boot_id(text: &str) -> Result<&str, Error> {
     boot::is_boot_id(text).then_some(text).ok_or_else(invalid)
 }
 
-/// A document from the agent; empty where there is none.
-pub(super) fn maybe<T: DeserializeOwned>(text: &str) -> Result<Option<T>, Error> {
-    let read = || serde_json::from_str(text).map(Some).map_err(|error| Error::invalid(&error));
-    if text.is_empty() { Ok(None) } else { read() }
+/// A parsed document from the agent.
+pub(super) fn argument<T>(parsed: serde_json::Result<T>) -> Result<T, Error> {
+    parsed.map_err(|error| Error::invalid(&error))
 }
 
-pub(super) fn json(document: &impl Serialize) -> Result<String, Error> {
-    serde_json::to_string(document).map_err(|error| Error::failed(&error))
+pub(super) fn json<T: Serialize>(document: &T) -> Result<Json<T>, Error> {
+    Json::new(document).map_err(|error| Error::failed(&error))
 }
 
 /// Work is an error with causes, or an answer.

@@ -1,9 +1,8 @@
 //! The object behind the D-Bus service: who may call it, and the locks that its methods take.
 
-use std::{path::Path, time::Duration};
+use std::{ops::Deref, path::Path, sync::Arc, time::Duration};
 
-use lockkeeper_api::error::Error;
-use lockkeeper_config::settings::Settings;
+use lockkeeper_api::{Gate, error::Error};
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 use lockkeeper_host::command::{FETCH_UNITS, SAVE_UNITS};
 use lockkeeper_packages::plans::Way;
@@ -24,11 +23,42 @@ use super::{
     workloads::{record_file, tie},
 };
 
-/// The object behind the interface.
-pub(super) struct Executor {
-    pub(super) context: Context,
+/// Admits only the allowed users to the executor.
+pub(super) struct UserGate {
+    pub(super) executor: Arc<Executor>,
     /// User ids that may call.
-    allowed: Vec<u32>,
+    pub(super) allowed: Vec<u32>,
+    pub(super) calls: Calls,
+}
+
+impl Gate for UserGate {
+    type Call = Admitted;
+    type Error = Error;
+
+    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Admitted, Error> {
+        let call = self.calls.admit(&self.allowed, bus, header).await?;
+        Ok(Admitted { executor: Arc::clone(&self.executor), _call: call })
+    }
+}
+
+/// The executor during one call of an allowed user. Only [`UserGate`] can construct it.
+pub(super) struct Admitted {
+    executor: Arc<Executor>,
+    _call: Call,
+}
+
+impl Deref for Admitted {
+    type Target = Executor;
+
+    fn deref(&self) -> &Executor {
+        &self.executor
+    }
+}
+
+/// The state that all calls share.
+pub(super) struct Executor {
+    pub(super) bus: Connection,
+    pub(super) context: Context,
     /// Held by a verb about packages.
     pub(super) packages: WorkLock,
     /// Held by a verb about what runs: a long download must not keep a cycle waiting.
@@ -38,20 +68,18 @@ pub(super) struct Executor {
     /// Held while hooks run: no two of them do at a time.
     pub(super) hooks: Mutex<hooks::Tried>,
     pub(super) ties: Mutex<tie::Known>,
-    pub(super) calls: Calls,
 }
 
 impl Executor {
-    pub(super) fn new(context: Context, allowed: Vec<u32>, calls: Calls) -> Self {
+    pub(super) fn new(bus: Connection, context: Context) -> Self {
         Self {
+            bus,
             context,
-            allowed,
             packages: WorkLock::default(),
             workloads: Mutex::new(()),
             rollback: Mutex::new(()),
             hooks: Mutex::new(None),
             ties: Mutex::default(),
-            calls,
         }
     }
 
@@ -64,15 +92,9 @@ impl Executor {
         Rules::read(&self.context.config).ok_or_else(unreadable)
     }
 
-    /// `packages.keep_rollback`. A mistake in the configuration must not cost the rollback, so it has a default.
+    /// `packages.keep_rollback`
     pub(super) fn keep_rollback(&self) -> Duration {
-        let rules = Rules::read(&self.context.config);
-        rules.map_or_else(|| Settings::default().packages, |rules| rules.packages).keep_rollback
-    }
-
-    /// Counts the call, if its sender may call at all.
-    pub(super) async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Call, Error> {
-        self.calls.admit(&self.allowed, bus, header).await
+        Rules::packages_or_default(&self.context.config).keep_rollback
     }
 
     /// Stops downloads and the saving of packages. They run in units of their own, and so outlive a cancelled call.
@@ -93,13 +115,7 @@ impl Executor {
         done(record_file::forget(&self.context))
     }
 
-    pub(super) fn run<'a>(
-        &'a self,
-        bus: &'a Connection,
-        program: &'a Path,
-        id: &'a PlanId,
-        way: Way,
-    ) -> Run<'a> {
-        Run { layout: &self.context.layout, bus, program, id, way }
+    pub(super) fn run<'a>(&'a self, program: &'a Path, id: &'a PlanId, way: Way) -> Run<'a> {
+        Run { layout: &self.context.layout, bus: &self.bus, program, id, way }
     }
 }

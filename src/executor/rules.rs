@@ -5,7 +5,7 @@ use std::path::Path;
 use lockkeeper_config::{
     self as config,
     rate::Rate,
-    settings::{Channel, Containers, Download, Packages},
+    settings::{Channel, Containers, Download, Packages, Settings},
 };
 use lockkeeper_host::layout::Layout;
 
@@ -31,6 +31,13 @@ impl Rules {
     #[must_use]
     pub fn limited(&self, layout: &Layout) -> Layout {
         layout.clone().limited(self.download.limit.map(Rate::bytes))
+    }
+
+    /// `[packages]` under `root`, or the defaults: a mistake in the configuration must not stop an update that has
+    /// begun, or cost its rollback.
+    #[must_use]
+    pub fn packages_or_default(root: &Path) -> Packages {
+        Self::read(root).map_or_else(|| Settings::default().packages, |rules| rules.packages)
     }
 
     /// The rules of the configuration under `root`. `None` when it cannot be read.

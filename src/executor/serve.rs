@@ -1,8 +1,8 @@
 //! The executor's life on the bus: there when it is called, gone when it is idle.
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
-use lockkeeper_api::{EXECUTOR_NAME, EXECUTOR_PATH};
+use lockkeeper_api::{EXECUTOR_NAME, EXECUTOR_PATH, executor::ExecutorObject};
 use lockkeeper_core::error::chain;
 use lockkeeper_host::{node, state_file};
 use lockkeeper_packages::plans;
@@ -13,7 +13,7 @@ use zbus::Connection;
 use super::{
     calls::{Calls, outdated},
     context::Context,
-    object::Executor,
+    object::{Executor, UserGate},
     reboot::kexec,
 };
 
@@ -51,8 +51,9 @@ pub async fn serve(
         state_file::reserve(folder);
     }
     let (calls, config) = (Calls::default(), context.config.clone());
-    let executor = Executor::new(context, allowed, calls.clone());
-    bus.object_server().at(EXECUTOR_PATH, executor).await?;
+    let executor = Arc::new(Executor::new(bus.clone(), context));
+    let gate = UserGate { executor, allowed, calls: calls.clone() };
+    bus.object_server().at(EXECUTOR_PATH, ExecutorObject(gate)).await?;
     bus.request_name(EXECUTOR_NAME).await?;
     tokio::select! {
         () = calls.unused(idle) => debug!("nobody calls: leaving"),

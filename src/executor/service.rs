@@ -3,12 +3,29 @@
 use std::time::Duration;
 
 use lockkeeper_api::{
+    Json, JsonOrEmpty,
     error::Error,
-    executor::{ApplyReport, RebootReport},
+    executor::{
+        ApplyReport, Changelog, CheckReport, Cycle, ExecutorMethods, HooksReport, Lacks,
+        PlanDetails, RebootReport, UndoAnswer,
+    },
+    rollback::RollbackPreview,
 };
 use lockkeeper_core::{
-    channel::paced::Paced, cycle::hook::Point, packages::canary::Ripe, reboot::stale::Report,
-    workloads::health::HealthReport,
+    channel::{followed::Memory, paced::Paced},
+    container_images::pull,
+    cycle::{hook::Point, progress::Progress},
+    packages::{
+        canary::Ripe,
+        denied::{Denials, Lift},
+        stalled::Script,
+        unfinished::Unfinished,
+    },
+    reboot::stale::Report,
+    workloads::{
+        health::{Awaited, Evidence, HealthReport},
+        outlook::Outlook,
+    },
 };
 use lockkeeper_host::{clock, command::own_program, node};
 use lockkeeper_images::{
@@ -17,16 +34,15 @@ use lockkeeper_images::{
 };
 use lockkeeper_packages::{plans::Way, progress, running_script, snapshot};
 use tokio::time::timeout;
-use zbus::{Connection, message::Header};
 
 use super::{
-    answer::{done, json, maybe, maybe_plan_id, packages, plan_id, valid_boot_id},
+    answer::{argument, done, json, maybe_plan_id, packages, plan_id, valid_boot_id},
     channel,
-    container_images::{moving, pull, recreate},
+    container_images::{moving, pull::pull, recreate},
     context::Context,
     cycle::{announce, confirm, hooks},
     lock::gone,
-    object::Executor,
+    object::Admitted,
     packages::{
         apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
         unfinished,
@@ -41,17 +57,13 @@ const LONGEST_GRACE: Duration = Duration::from_secs(3600);
 /// How long a change of what is denied waits for packages that are being fetched.
 const BUSY: Duration = Duration::from_secs(20);
 
-#[zbus::interface(name = "org.lockkeeper1.Executor")]
-impl Executor {
+impl ExecutorMethods for Admitted {
     async fn check(
         &self,
-        verified: &str,
-        paced: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
-        let (verified, paced) = (maybe::<Ripe>(verified)?, maybe::<Paced>(paced)?);
+        verified: JsonOrEmpty<Ripe>,
+        paced: JsonOrEmpty<Paced>,
+    ) -> Result<Json<CheckReport>, Error> {
+        let (verified, paced) = (argument(verified.parse())?, argument(paced.parse())?);
         let check = async {
             let Context { layout, channel: places, .. } = &self.context;
             let rules = self.rules()?;
@@ -64,7 +76,7 @@ impl Executor {
             if let Some(following) = &following {
                 done(following.note(places))?;
             }
-            old_kernels::meet(layout, bus).await;
+            old_kernels::meet(layout, &self.bus).await;
             let layout = rules.limited(layout);
             let report = check::check(&layout, &rules, verified, following.as_mut()).await;
             let mut report = packages(report)?;
@@ -81,57 +93,29 @@ impl Executor {
     }
 
     /// Waits for nobody: it changes nothing.
-    async fn releases(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn releases(&self) -> Result<Json<Memory>, Error> {
         json(&done(self.context.channel.recall())?)
     }
 
     /// Waits for nobody: it changes nothing.
-    async fn denied(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn denied(&self) -> Result<Json<Denials>, Error> {
         json(&done(denied::denied(&self.context))?)
     }
 
-    async fn allow(
-        &self,
-        lift: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
-        let lift = serde_json::from_str(lift).map_err(|error| Error::invalid(&error))?;
+    async fn allow(&self, lift: Json<Lift>) -> Result<(), Error> {
+        let lift = argument(lift.parse())?;
         let turn = timeout(BUSY, self.packages.lock()).await;
         let busy = || Error::Failed("packages are being fetched: ask again later".to_owned());
         let _turn = turn.map_err(|_| busy())?;
-        done(denied::allow(&self.context, bus, &lift).await)
+        done(denied::allow(&self.context, &self.bus, &lift).await)
     }
 
-    async fn excuse(
-        &self,
-        names: Vec<&str>,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn excuse(&self, names: Vec<&str>) -> Result<(), Error> {
         let _turn = self.workloads.lock().await;
         done(record_file::excuse(&self.context, &names))
     }
 
-    async fn describe(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn describe(&self, plan: &str) -> Result<Json<PlanDetails>, Error> {
         let plan = plan_id(plan)?;
         let mut details = packages(describe::describe(&self.context.layout, &plan).await)?;
         if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
@@ -141,25 +125,12 @@ impl Executor {
         json(&details)
     }
 
-    async fn changelogs(
-        &self,
-        plan: &str,
-        package: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn changelogs(&self, plan: &str, package: &str) -> Result<Json<Vec<Changelog>>, Error> {
         let plan = plan_id(plan)?;
         json(&packages(describe::changelogs(&self.context.layout, &plan, package).await)?)
     }
 
-    async fn stage(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn stage(&self, plan: &str) -> Result<(), Error> {
         let plan = plan_id(plan)?;
         let stage = async {
             if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
@@ -178,85 +149,45 @@ impl Executor {
     }
 
     /// Not cancelled, like `TakeImage`: their unit writes to a slot, and ends without the network.
-    async fn lacks(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn lacks(&self, plan: &str) -> Result<Json<Lacks>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.lock().await;
         let channel = self.rules()?.channel;
-        json(&done(arrival::lacks(&self.context, channel.as_ref(), bus, &plan).await)?)
+        json(&done(arrival::lacks(&self.context, channel.as_ref(), &self.bus, &plan).await)?)
     }
 
-    async fn take_image(
-        &self,
-        plan: &str,
-        pieces: zbus::OwnedFd,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn take_image(&self, plan: &str, pieces: zbus::OwnedFd) -> Result<(), Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.lock().await;
-        done(arrival::take(bus, &plan, pieces.into()).await)
+        done(arrival::take(&self.bus, &plan, pieces.into()).await)
     }
 
-    async fn pull_images(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
-        let pull = async { json(&done(pull::pull(&self.context, &self.rules()?).await)?) };
+    async fn pull_images(&self) -> Result<Json<pull::Report>, Error> {
+        let work = async { json(&done(pull(&self.context, &self.rules()?).await)?) };
         let clean_up = async {
             let _ = done(moving::settle(&self.context).await);
         };
-        self.context.moving.run_in_background(Box::pin(pull), clean_up).await
+        self.context.moving.run_in_background(Box::pin(work), clean_up).await
     }
 
-    async fn cancel_downloads(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn cancel_downloads(&self) -> Result<(), Error> {
         drop(self.packages.preempt().await);
         drop(self.context.moving.preempt().await);
         Ok(())
     }
 
     /// Waits for nobody: it is asked while another verb works.
-    async fn progress(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn progress(&self, plan: &str) -> Result<Json<Option<Progress>>, Error> {
         let (layout, plan) = (&self.context.layout, plan_id(plan)?);
         json(&arrival::progress(layout, &plan).or_else(|| progress::of(layout, &plan)))
     }
 
-    async fn running_script(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn running_script(&self) -> Result<Json<Option<Script>>, Error> {
         json(&done(running_script::find())?)
     }
 
     /// Waits for nobody: it changes nothing.
-    async fn against(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
         json(&match maybe_plan_id(plan)? {
             Some(plan) => apply::objection(&self.context, &plan).await?,
             None => done(image_plan::against_reboot(&self.context.layout))?,
@@ -264,32 +195,16 @@ impl Executor {
     }
 
     /// Waits for nobody, so that it is known who is waited for.
-    async fn unfinished(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn unfinished(&self) -> Result<Json<Unfinished>, Error> {
         json(&done(unfinished::look(&self.context).await)?)
     }
 
-    async fn repair(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn repair(&self) -> Result<(), Error> {
         let _turn = self.packages.preempt().await;
-        done(repair::repair(bus, &done(own_program())?).await)
+        done(repair::repair(&self.bus, &done(own_program())?).await)
     }
 
-    async fn apply(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn apply(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
@@ -300,17 +215,10 @@ impl Executor {
             return json(&ApplyReport::Refused { reason });
         }
         let program = done(own_program())?;
-        json(&done(apply::apply(&self.run(bus, &program, &plan, Way::There)).await)?)
+        json(&done(apply::apply(&self.run(&program, &plan, Way::There)).await)?)
     }
 
-    async fn apply_at_boot(
-        &self,
-        plan: &str,
-        boot_id: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn apply_at_boot(&self, plan: &str, boot_id: &str) -> Result<Json<RebootReport>, Error> {
         let (plan, boot_id) = (plan_id(plan)?, valid_boot_id(boot_id)?);
         let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
@@ -320,126 +228,72 @@ impl Executor {
             if let Some(refused) = done(request::packages_forbid(&self.context).await)? {
                 return json(&refused);
             }
-            return json(&done(image.reboot(bus, &self.context.systemd, boot_id).await)?);
+            return json(&done(image.reboot(&self.bus, &self.context.systemd, boot_id).await)?);
         }
         let program = done(own_program())?;
-        let run = self.run(bus, &program, &plan, Way::There);
+        let run = self.run(&program, &plan, Way::There);
         json(&done(at_boot::reboot(&self.context, &run, boot_id).await)?)
     }
 
-    async fn finish(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn finish(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            return json(&done(image.finish(bus).await)?);
+            return json(&done(image.finish(&self.bus).await)?);
         }
         if done(is_on_trial(self.context.layout.root()))? {
             let reason = "an image is tried, and its plan is not known to it".to_owned();
             return json(&ApplyReport::Failed { reason, alone: false });
         }
         let program = done(own_program())?;
-        json(&done(at_boot::finish(&self.run(bus, &program, &plan, Way::There)).await)?)
+        json(&done(at_boot::finish(&self.run(&program, &plan, Way::There)).await)?)
     }
 
-    async fn undo(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn undo(&self, plan: &str) -> Result<Json<UndoAnswer>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         let program = done(own_program())?;
-        json(
-            &undo::roll_back_failed(&self.context, &self.run(bus, &program, &plan, Way::Back))
-                .await?,
-        )
+        json(&undo::roll_back_failed(&self.context, &self.run(&program, &plan, Way::Back)).await?)
     }
 
-    async fn preview_rollback(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn preview_rollback(&self) -> Result<Json<RollbackPreview>, Error> {
         let _turn = self.rollback.lock().await;
         let (layout, keep) = (&self.context.layout, self.keep_rollback());
         json(&packages(rollback::preview(layout, keep, clock::wall()).await)?)
     }
 
-    async fn roll_back(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn roll_back(&self, plan: &str) -> Result<Json<UndoAnswer>, Error> {
         let (plan, program) = (plan_id(plan)?, done(own_program())?);
         let _turns = (self.packages.preempt().await, self.rollback.lock().await);
-        json(&rollback::roll_back(&self.context, &self.run(bus, &program, &plan, Way::Back)).await?)
+        json(&rollback::roll_back(&self.context, &self.run(&program, &plan, Way::Back)).await?)
     }
 
-    async fn reboot_evidence(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn reboot_evidence(&self) -> Result<Json<Evidence>, Error> {
         let stale = stale::report(&self.context).await;
         let rest = evidence::reboot_evidence(&self.context.layout).await;
         json(&done(soft::evidence(&self.context, rest, &stale).await)?)
     }
 
-    async fn announce(
-        &self,
-        secs: u64,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn announce(&self, secs: u64) -> Result<(), Error> {
         done(announce::announce(&self.context, Duration::from_secs(secs)).await)
     }
 
-    async fn record(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn record(&self) -> Result<(), Error> {
         let _turn = self.workloads.lock().await;
         done(record::record(&self.context).await)
     }
 
     /// Waits for nobody: it changes nothing.
-    async fn workloads(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn workloads(&self) -> Result<Json<Outlook>, Error> {
         json(&done(outlook::outlook(&self.context).await)?)
     }
 
-    async fn run_hooks(
-        &self,
-        point: &str,
-        cycle: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn run_hooks(&self, point: &str, cycle: Json<Cycle>) -> Result<Json<HooksReport>, Error> {
         let unknown = || Error::InvalidArgument(format!("there is no point {point:?} for hooks"));
         let point = Point::named(point).ok_or_else(unknown)?;
-        let cycle = serde_json::from_str(cycle).map_err(|error| Error::invalid(&error))?;
+        let cycle = argument(cycle.parse())?;
         let mut tried = self.hooks.lock().await;
-        json(&done(hooks::run(&self.context, bus, point, cycle, &mut tried).await)?)
+        json(&done(hooks::run(&self.context, &self.bus, point, cycle, &mut tried).await)?)
     }
 
     /// Waits for nobody: it changes nothing.
@@ -448,32 +302,17 @@ impl Executor {
         node: &str,
         name: &str,
         instance: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
-        json(&gone::ask(&self.context, bus, gone::Missing { node, name, instance }).await)
+    ) -> Result<Json<Option<String>>, Error> {
+        json(&gone::ask(&self.context, &self.bus, gone::Missing { node, name, instance }).await)
     }
 
-    async fn restart_stale(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn restart_stale(&self, plan: &str) -> Result<Json<Report>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.workloads.lock().await;
         json(&done(stale::restart(&self.context, &plan).await)?)
     }
 
-    async fn restore(
-        &self,
-        grace_secs: u64,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn restore(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
         let grace = Duration::from_secs(grace_secs);
         if grace > LONGEST_GRACE {
             return Err(Error::InvalidArgument(format!("a grace of {grace_secs} s is too long")));
@@ -484,24 +323,12 @@ impl Executor {
         json(&restored)
     }
 
-    async fn restore_again(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn restore_again(&self) -> Result<Json<Vec<String>>, Error> {
         let _turn = self.workloads.lock().await;
         json(&done(restore::again(&self.context).await)?)
     }
 
-    async fn verify(
-        &self,
-        plan: &str,
-        or_undone: bool,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
         let plan = maybe_plan_id(plan)?;
         // First: what is gone back to is to be looked at.
         let recreated = done(recreate::verify(&self.context, or_undone).await)?;
@@ -523,36 +350,20 @@ impl Executor {
         json(&HealthReport { failing, missing, ties, awaited })
     }
 
-    async fn awaited(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn awaited(&self) -> Result<Json<Vec<Awaited>>, Error> {
         json(&done(verify::awaited(&self.context).await)?)
     }
 
-    async fn at_work(
-        &self,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn at_work(&self) -> Result<Json<Vec<String>>, Error> {
         json(&done(verify::at_work(&self.context).await)?)
     }
 
-    async fn confirm(
-        &self,
-        plan: &str,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<(), Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn confirm(&self, plan: &str) -> Result<(), Error> {
         let plan = maybe_plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         if let Some(plan) = &plan {
             if let Some(image) = packages(ImagePlan::of(&self.context.layout, plan))? {
-                done(image.confirm(bus).await)?;
+                done(image.confirm(&self.bus).await)?;
                 // It is what the machine starts: what is not tidied up is no reason to leave it again.
                 return self.tidy(Some(plan)).or(Ok(()));
             }
@@ -561,18 +372,11 @@ impl Executor {
             packages(confirm::confirm_and_keep(&self.context.layout, plan, self.keep_rollback()))?;
         }
         self.tidy(plan.as_ref())?;
-        old_kernels::confirmed(&self.context, bus).await;
+        old_kernels::confirmed(&self.context, &self.bus).await;
         Ok(())
     }
 
-    async fn reboot(
-        &self,
-        boot_id: &str,
-        by_hand: bool,
-        #[zbus(connection)] bus: &Connection,
-        #[zbus(header)] header: Header<'_>,
-    ) -> Result<String, Error> {
-        let _call = self.admit(bus, &header).await?;
+    async fn reboot(&self, boot_id: &str, by_hand: bool) -> Result<Json<RebootReport>, Error> {
         let boot_id = valid_boot_id(boot_id)?;
         let _turn = self.workloads.lock().await;
         json(&done(request::reboot(&self.context, boot_id, by_hand).await)?)

@@ -8,7 +8,12 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{
     fleet::{
-        messages::{mail::mail, message::Message, outbox::Way, webhook},
+        messages::{
+            mail::mail,
+            message::Message,
+            outbox::{Tested, Way},
+            webhook,
+        },
         text,
     },
     local_time,
@@ -19,7 +24,6 @@ use reqwest::{
     RequestBuilder, StatusCode, Url,
     header::{CONTENT_TYPE, RETRY_AFTER},
 };
-use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixStream,
@@ -42,24 +46,6 @@ pub(super) struct Failure {
 impl From<String> for Failure {
     fn from(why: String) -> Self {
         Self { why: text::line(&why, 300), ..Self::default() }
-    }
-}
-
-/// The result of a test on one way.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Tested {
-    /// The way.
-    pub way: Way,
-    /// Why it failed, if it did.
-    pub error: Option<String>,
-}
-
-impl std::fmt::Display for Tested {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.error {
-            None => write!(out, "{}: sent", self.way.word()),
-            Some(why) => write!(out, "{}: failed: {why}", self.way.word()),
-        }
     }
 }
 

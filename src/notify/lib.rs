@@ -6,8 +6,4 @@ mod lookout;
 mod sender;
 
 pub use self::courier::{read_url, validate_template};
-pub use self::{
-    courier::{Courier, Tested},
-    desk::problems,
-    sender::Sender,
-};
+pub use self::{courier::Courier, desk::problems, sender::Sender};

@@ -38,13 +38,13 @@ use crate::{
 pub(super) async fn fetch(
     context: &Context,
     executor: &ExecutorProxy<'_>,
-) -> Result<String, String> {
-    let Some(channel) = &context.channel else { return Ok(String::new()) };
+) -> Result<Option<Paced>, String> {
+    let Some(channel) = &context.channel else { return Ok(None) };
     let memory: Memory = parse(&within(QUICK, executor.releases()).await?)?;
     let node = Node::of(&memory, context.node.clone(), channel.within.clone(), None);
     let node = node.map_err(|error| chain(&error))?;
     let seen = bring(context, channel, &node).await?;
-    let Some(pacer) = &channel.pacer else { return Ok(String::new()) };
+    let Some(pacer) = &channel.pacer else { return Ok(None) };
     // It may count whom it lets go: it is asked only for what would be taken, and never for a rollback. What
     // the channel says by now is here already, also when nobody answers.
     let free = seen.report.target.filter(|_| !seen.back);
@@ -52,7 +52,7 @@ pub(super) async fn fetch(
     if free.is_some_and(|target| !next.versions.contains(&target)) {
         bring(context, channel, &Node { paced: Some(next.clone()), ..node }).await?;
     }
-    serde_json::to_string(&next).map_err(|error| chain(&error))
+    Ok(Some(next))
 }
 
 /// `wants`: there is something that the node would take.

@@ -129,8 +129,8 @@ impl Context {
         let watch = async {
             loop {
                 tokio::time::sleep(LOOK).await;
-                let said = executor.progress(plan.as_str()).await.unwrap_or_default();
-                if let Ok(progress) = serde_json::from_str(&said) {
+                let said = executor.progress(plan.as_str()).await;
+                if let Ok(Ok(progress)) = said.map(|said| said.parse()) {
                     let _ = self.inputs.send(Input::Progress(progress));
                 }
             }
@@ -155,7 +155,7 @@ impl Context {
                 tokio::time::sleep((self.stalled_after / 4).min(SCRIPT_POLL)).await;
                 // An executor from before an upgrade lacks the method.
                 let Ok(answer) = executor.running_script().await else { continue };
-                let (script, now) = (serde_json::from_str(&answer).unwrap_or(None), now());
+                let (script, now) = (answer.parse().unwrap_or(None), now());
                 watch = script.map(|script| ScriptWatch::after(watch.take(), script, now));
                 let verdict =
                     watch.as_ref().and_then(|watch| watch.verdict(self.stalled_after, now));

@@ -141,7 +141,7 @@ async fn refusal(context: &Context, job: &Job) -> Blocker {
             return Ok(rollback::refusal(&rollback::preview(&context.bus).await?, plan));
         }
         let executor = context.executor().await?;
-        parse::<Option<String>>(&within(QUICK, executor.against(plan)).await?)
+        parse(&within(QUICK, executor.against(plan)).await?)
     };
     let evidence = match said.await {
         Ok(None) => Evidence::No,
@@ -158,7 +158,7 @@ async fn at_work(context: &Context) -> Evidence {
         if call.as_ref().is_err_and(is_unknown_method) {
             return Ok(Vec::new());
         }
-        parse::<Vec<String>>(&call.map_err(|error| said(&error))?)
+        parse(&call.map_err(|error| said(&error))?)
     };
     match tokio::time::timeout(QUICK, said).await {
         Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,

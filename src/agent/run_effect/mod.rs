@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_api::{
+    Json, JsonOrEmpty,
     error::is_unknown_method,
     executor::{ApplyReport, CheckReport, ExecutorProxy, UndoAnswer, UndoReport},
 };
@@ -296,16 +297,14 @@ async fn check(context: Context, failed: bool) -> Answer {
     context.tell_followers(failed).await;
     let (ripe, silent) =
         canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
-    let verified = match ripe {
-        Some(ripe) => serde_json::to_string(&ripe).map_err(|error| chain(&error))?,
-        None => String::new(),
-    };
+    let verified = JsonOrEmpty::new(ripe.as_ref()).map_err(|error| chain(&error))?;
     let executor = context.executor().await?;
     let (paced, unseen) = match channel::fetch(&context, &executor).await {
         Ok(paced) => (paced, None),
-        Err(why) => (String::new(), Some(why)),
+        Err(why) => (None, Some(why)),
     };
-    let answer = within(CHECK, executor.check(&verified, &paced)).await;
+    let paced = JsonOrEmpty::new(paced.as_ref()).map_err(|error| chain(&error))?;
+    let answer = within(CHECK, executor.check(verified, paced)).await;
     let answer = answer.map_err(|error| lockkeeper_host::layout::is_link().unwrap_or(error));
     let answer = answer.map_err(|error| match &unseen {
         // The cause comes first: the executor only misses what was not fetched.
@@ -355,7 +354,7 @@ async fn finish(context: Context, plan: PlanId) -> Answer {
     applied(context.watched(&executor, &plan, executor.finish(plan.as_str())).await)
 }
 
-fn applied(answer: zbus::Result<String>) -> Answer {
+fn applied(answer: zbus::Result<Json<ApplyReport>>) -> Answer {
     let report: ApplyReport = parse(&answer.map_err(|error| said(&error))?)?;
     Ok(match report {
         ApplyReport::Applied => Outcome::Applied,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::error::is_unknown_method;
+use lockkeeper_api::{Json, error::is_unknown_method};
 use lockkeeper_core::{
     cycle::event::{Event, Outcome},
     packages::unfinished::Unfinished,
@@ -41,7 +41,7 @@ impl Context {
         Ok(seen)
     }
 
-    async fn ask(&self) -> Result<zbus::Result<String>, String> {
+    async fn ask(&self) -> Result<zbus::Result<Json<Unfinished>>, String> {
         let executor = self.executor().await?;
         let answer = tokio::time::timeout(QUICK, executor.unfinished()).await;
         answer.map_err(|_| format!("the executor did not answer within {} s", QUICK.as_secs()))

@@ -7,19 +7,11 @@ use std::{
 };
 
 use lockkeeper_api::{
-    agent::{AcceptRequest, AcceptedDoc, StatusDoc, SupplyDoc},
-    executor::{Changelog, PlanDetails},
+    Json,
+    agent::{AcceptRequest, StatusDoc, SupplyDoc},
 };
 use lockkeeper_config as config;
-use lockkeeper_core::{
-    cycle::{
-        explain::Explanation,
-        progress::Progress,
-        verdict::{Verdict, Word},
-    },
-    packages::denied::Lift,
-    workloads::outlook::Outlook,
-};
+use lockkeeper_core::cycle::verdict::{Verdict, Word};
 use lockkeeper_host::clock;
 
 use super::reach::{self, control_proxy, status_proxy};
@@ -30,7 +22,7 @@ use crate::{
 };
 
 pub async fn explain(json: bool) -> Result<u8, CliError> {
-    let doc: Explanation = serde_json::from_str(&status_proxy().await?.explain().await?)?;
+    let doc = status_proxy().await?.explain().await?.parse()?;
     if json { print_json(&doc) } else { print(&render::explain(&doc, clock::wall())) }
 }
 
@@ -41,7 +33,7 @@ pub async fn check(json: bool) -> Result<u8, CliError> {
         never = show_progress() => return never,
     };
     clear_line();
-    let doc: SupplyDoc = serde_json::from_str(&said)?;
+    let doc = said.parse()?;
     let doc = with_details(doc).await;
     if json {
         print_json(&doc)?;
@@ -73,7 +65,7 @@ async fn with_details(doc: SupplyDoc) -> SupplyDoc {
     let Some(plan) = &doc.staged else { return doc };
     let details = async {
         let said = status_proxy().await?.details().await?;
-        Ok::<Option<PlanDetails>, CliError>(serde_json::from_str(&said)?)
+        Ok::<_, CliError>(said.parse()?)
     };
     let details = details.await.ok().flatten().filter(|details| details.id == plan.id);
     SupplyDoc { details, ..doc }
@@ -82,7 +74,7 @@ async fn with_details(doc: SupplyDoc) -> SupplyDoc {
 /// What is new in the staged packages, or in `package`.
 pub async fn changelogs(package: &str, json: bool) -> Result<u8, CliError> {
     let said = control_proxy().await?.changelogs(package).await?;
-    let found: Vec<Changelog> = serde_json::from_str(&said)?;
+    let found = said.parse()?;
     if found.is_empty() {
         return Err(CliError::Failed(format!("{package} is not staged")));
     }
@@ -91,7 +83,7 @@ pub async fn changelogs(package: &str, json: bool) -> Result<u8, CliError> {
 
 /// What becomes of everything that runs in a reboot.
 pub async fn workloads(json: bool) -> Result<u8, CliError> {
-    let doc: Outlook = serde_json::from_str(&control_proxy().await?.workloads().await?)?;
+    let doc = control_proxy().await?.workloads().await?.parse()?;
     if json {
         print_json(&doc)?;
     } else {
@@ -137,8 +129,8 @@ pub(crate) async fn rehearse(now: bool) -> Result<u8, CliError> {
 
 /// Takes this machine as it is.
 pub async fn accept(request: AcceptRequest, json: bool) -> Result<u8, CliError> {
-    let said = control_proxy().await?.accept(&serde_json::to_string(&request)?).await?;
-    let doc: AcceptedDoc = serde_json::from_str(&said)?;
+    let said = control_proxy().await?.accept(Json::new(&request)?).await?;
+    let doc = said.parse()?;
     if json { print_json(&doc) } else { print(&render::accepted(&doc)) }
 }
 
@@ -149,7 +141,7 @@ pub(crate) async fn cancel() -> Result<u8, CliError> {
 
 /// Lets what failed be tried again.
 pub async fn allow(name: &str, json: bool) -> Result<u8, CliError> {
-    let lift: Lift = serde_json::from_str(&control_proxy().await?.allow(name).await?)?;
+    let lift = control_proxy().await?.allow(name).await?.parse()?;
     if json {
         return print_json(&lift);
     }
@@ -162,7 +154,7 @@ pub async fn watch() -> Result<u8, CliError> {
     let terminal = io::stdout().is_terminal();
     let mut shown = String::new();
     loop {
-        let progress: Option<Progress> = serde_json::from_str(&status.progress().await?)?;
+        let progress = status.progress().await?.parse()?;
         let line = match &progress {
             Some(progress) => render::bar(progress),
             None => "nothing is being staged or installed".to_owned(),
@@ -190,8 +182,8 @@ async fn show_progress() -> Result<u8, CliError> {
     }
     let status = status_proxy().await?;
     loop {
-        let said = status.progress().await.unwrap_or_default();
-        if let Ok(Some(progress)) = serde_json::from_str::<Option<Progress>>(&said) {
+        let said = status.progress().await;
+        if let Ok(Ok(Some(progress))) = said.map(|said| said.parse()) {
             let _ = write!(io::stderr(), "{CLEAR}{}", render::bar(&progress));
             let _ = io::stderr().flush();
         }

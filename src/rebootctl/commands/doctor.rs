@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
-use lockkeeper_api::{
-    agent::{ControlProxy, StatusDoc, StatusProxy},
-    executor::PlanDetails,
-};
+use lockkeeper_api::agent::{ControlProxy, StatusDoc, StatusProxy};
 use lockkeeper_config::{
     self as config,
     probes::Target as Asked,
@@ -272,14 +269,14 @@ async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlo
 /// answer is a finding of its own.
 async fn outlook(bus: &zbus::Connection) -> Option<Outlook> {
     let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
-    serde_json::from_str(&outlook).ok()
+    outlook.parse().ok()
 }
 
 /// The packages of the staged plan that could not be saved.
 async fn without_rollback() -> Option<Vec<String>> {
     let bus = zbus::Connection::system().await.ok()?;
     let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
-    Some(serde_json::from_str::<Option<PlanDetails>>(&details).ok()??.without_way_back)
+    Some(details.parse().ok()??.without_way_back)
 }
 
 /// The admin's checks that cannot be run, as their files show; the executor would say the same.
@@ -305,7 +302,7 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
 async fn status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
     let proxy = StatusProxy::new(bus).await.map_err(|error| chain(&error))?;
     let said = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
-    serde_json::from_str(&said).map_err(|error| CliError::from(error).to_string())
+    said.parse().map_err(|error| CliError::from(error).to_string())
 }
 
 fn agent(status: StatusDoc) -> Agent {

@@ -13,7 +13,6 @@ use lockkeeper_core::fleet::{
     select::Selection,
 };
 use lockkeeper_host::clock;
-use lockkeeper_notify::Tested;
 use serde::{Serialize, Serializer};
 
 use super::reach::{Reach, control_proxy, status_proxy};
@@ -102,7 +101,7 @@ pub async fn metrics() -> Result<u8, CliError> {
 
 /// The agent sends it, so the test meets the same user and sandbox as real messages.
 pub async fn notify_test() -> Result<u8, CliError> {
-    let tested: Vec<Tested> = serde_json::from_str(&control_proxy().await?.notify_test().await?)?;
+    let tested = control_proxy().await?.notify_test().await?.parse()?;
     for one in &tested {
         print(&format!("{one}\n"))?;
     }

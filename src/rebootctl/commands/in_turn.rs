@@ -119,7 +119,7 @@ impl Session<'_> {
             let said =
                 if ended { self.control.end_turn().await } else { self.control.turn().await };
             match said {
-                Ok(said) => return Ok(serde_json::from_str(&said)?),
+                Ok(said) => return Ok(said.parse()?),
                 Err(error @ zbus::Error::MethodError(..)) => {
                     self.wait(&CliError::from(error).to_string()).await;
                 }

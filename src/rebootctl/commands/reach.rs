@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use lockkeeper_api::{
+    Json,
     agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
     error::is_unknown_method,
 };
@@ -90,10 +91,10 @@ impl Reach {
     ) -> Result<(LockDoc, LockDoc), CliError> {
         let group = self.name(group);
         let Self::Store(store) = self else {
-            let change = serde_json::to_string(change)?;
-            let answer = control_proxy().await?.admin(group, &change).await;
+            let change = Json::new(change)?;
+            let answer = control_proxy().await?.admin(group, change).await;
             let answer = answer.map_err(|error| CliError::from(error).on_one_line())?;
-            return Ok(serde_json::from_str(&answer)?);
+            return Ok(answer.parse()?);
         };
         let groups = [group.to_owned()];
         let before = store.view(&groups).await?.remove(group).unwrap_or_default();
@@ -105,7 +106,7 @@ impl Reach {
     /// All nodes' records.
     pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
         match self {
-            Self::Agent => Ok(serde_json::from_str(&status_proxy().await?.nodes().await?)?),
+            Self::Agent => Ok(status_proxy().await?.nodes().await?.parse()?),
             Self::Store(store) => Ok(store.nodes().await?),
         }
     }
@@ -125,7 +126,7 @@ impl Reach {
                     .map(|(id, record)| (id, Machine::heard(record)));
                 Ok(Fleet { machines: machines.collect(), ..Fleet::default() })
             }
-            answer => Ok(serde_json::from_str(&answer?)?),
+            answer => Ok(answer?.parse()?),
         }
     }
 
@@ -134,8 +135,7 @@ impl Reach {
         let asked = async {
             match self {
                 Self::Agent => {
-                    serde_json::from_str(&status_proxy().await.ok()?.message_problems().await.ok()?)
-                        .ok()
+                    status_proxy().await.ok()?.message_problems().await.ok()?.parse().ok()
                 }
                 Self::Store(store) => notify::problems(store, None).await.ok(),
             }
@@ -147,7 +147,7 @@ impl Reach {
     pub async fn history(&self, group: Option<&str>) -> Result<Vec<Entry>, CliError> {
         let group = self.name(group);
         match self {
-            Self::Agent => Ok(serde_json::from_str(&status_proxy().await?.history(group).await?)?),
+            Self::Agent => Ok(status_proxy().await?.history(group).await?.parse()?),
             Self::Store(store) => Ok(store.history(group).await?),
         }
     }
@@ -200,7 +200,7 @@ pub(crate) fn credentials(access: &Access, sign: char) -> impl Iterator<Item = S
 
 /// The agent's status.
 pub async fn status() -> Result<StatusDoc, CliError> {
-    Ok(serde_json::from_str(&status_proxy().await?.status().await?)?)
+    Ok(status_proxy().await?.status().await?.parse()?)
 }
 
 fn only(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {

@@ -2,8 +2,6 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use lockkeeper_api::rollback::RollbackPreview;
-
 use super::reach::control_proxy;
 use crate::{
     error::CliError,
@@ -13,7 +11,7 @@ use crate::{
 
 pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
     let control = control_proxy().await?;
-    let preview: RollbackPreview = serde_json::from_str(&control.preview_rollback().await?)?;
+    let preview = control.preview_rollback().await?.parse()?;
     if args.json {
         print_json(&preview)?;
     }

@@ -92,7 +92,7 @@ impl Machine {
         let executor = ExecutorProxy::new(&self.client).await.unwrap();
         let said = timeout(DEADLINE, executor.verify("", false)).await.unwrap().unwrap();
         serving.abort();
-        let report: HealthReport = serde_json::from_str(&said).unwrap();
+        let report: HealthReport = said.parse().unwrap();
         let prefix = format!("{}/", self.root.path().display());
         report.failing.into_iter().map(|text| text.replace(&prefix, "/")).collect()
     }

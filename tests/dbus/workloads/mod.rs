@@ -5,15 +5,15 @@
 
 mod fakes;
 
-use std::{collections::BTreeSet, future, path::Path, time::Duration};
+use std::{collections::BTreeSet, future, os::fd::OwnedFd, path::Path, time::Duration};
 
 use fakes::{Answer, Login, NetworkManager};
 use lockkeeper_agent::network::is_metered;
 use lockkeeper_api::{
-    EXECUTOR_NAME, EXECUTOR_PATH,
+    EXECUTOR_NAME, EXECUTOR_PATH, Json,
     executor::{ExecutorProxy, RebootReport},
 };
-use lockkeeper_core::{packages::denied::Denials, workloads::health::Evidence};
+use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_executor::{
     Context,
     serve::{self, ServiceError},
@@ -23,7 +23,7 @@ use lockkeeper_systemd::{Systemd, jobs::Started, login::Rebooting};
 use support::bus::Bus;
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
-use zbus::Connection;
+use zbus::{Connection, Variant, wire::StructureBuilder};
 
 /// No step of a test takes longer.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -80,32 +80,49 @@ fn reply<T>(result: zbus::Result<T>) -> (String, String) {
     }
 }
 
+/// A well-formed argument of this D-Bus type.
+fn argument(signature: &str) -> Variant<'static> {
+    match signature {
+        "s" => "".into(),
+        "b" => false.into(),
+        "t" => 0_u64.into(),
+        "as" => Vec::<String>::new().into(),
+        "h" => zbus::Fd::from(OwnedFd::from(tempfile::tempfile().unwrap())).into(),
+        other => panic!("add an argument of type {other}"),
+    }
+}
+
 #[tokio::test]
-async fn another_users_call_is_denied_whatever_it_asks_for() {
+async fn every_method_refuses_another_user() {
     let bus = Bus::start();
     let _served = serve(&bus, vec![own_user() + 1], NEVER_IDLE).await;
     let client = bus.connect().await;
-    let executor = ExecutorProxy::new(&client).await.unwrap();
-    let denied = |(name, text): (String, String)| {
-        assert_eq!(name, "org.lockkeeper1.Error.AccessDenied", "{text}");
-        assert!(text.contains(&format!("user {} ", own_user())), "{text}");
-    };
-    denied(reply(executor.check("", "").await));
-    denied(reply(executor.describe("x").await));
-    denied(reply(executor.changelogs("x", "").await));
-    denied(reply(executor.stage("x").await));
-    denied(reply(executor.apply("x").await));
-    denied(reply(executor.preview_rollback().await));
-    denied(reply(executor.roll_back("x").await));
-    denied(reply(executor.reboot_evidence().await));
-    denied(reply(executor.record().await));
-    denied(reply(executor.workloads().await));
-    denied(reply(executor.restart_stale("x").await));
-    denied(reply(executor.restore(1).await));
-    denied(reply(executor.restore_again().await));
-    denied(reply(executor.verify("", false).await));
-    denied(reply(executor.confirm("").await));
-    denied(reply(executor.reboot("x", false).await));
+    let executor = zbus::Proxy::new(&client, EXECUTOR_NAME, EXECUTOR_PATH, EXECUTOR_NAME);
+    let executor = executor.await.unwrap();
+    let xml = executor.introspect().await.unwrap();
+    let own = |interface: &&str| !interface.starts_with("org.freedesktop.DBus.");
+    let interfaces = xml.split("<interface name=\"").skip(1).filter(own);
+    let mut refused = 0;
+    for method in interfaces.flat_map(|interface| interface.split("<method name=\"").skip(1)) {
+        let name = method.split('"').next().unwrap();
+        let inputs = method.lines().filter(|line| line.contains("direction=\"in\""));
+        let types = inputs.map(|line| line.split("type=\"").nth(1)?.split('"').next());
+        let arguments = types.map(|signature| argument(signature.unwrap()));
+        let answer =
+            match arguments.fold(StructureBuilder::new(), StructureBuilder::append_field).build() {
+                Ok(arguments) => executor.call_method(name, &arguments).await,
+                // A structure cannot be empty.
+                Err(_) => executor.call_method(name, &()).await,
+            };
+        let (error, text) = reply(answer);
+        assert_eq!(error, "org.lockkeeper1.Error.AccessDenied", "{name}: {text}");
+        assert!(
+            text.starts_with(name) && text.contains(&format!("user {} ", own_user())),
+            "{text}"
+        );
+        refused += 1;
+    }
+    assert!(refused >= 38, "only {refused} methods were found in {xml}");
 }
 
 #[tokio::test]
@@ -177,7 +194,7 @@ async fn it_stays_as_long_as_a_call_is_in_progress() {
     let executor = ExecutorProxy::new(&client).await.unwrap();
     let served = serve(&bus, vec![own_user()], Duration::from_millis(700)).await;
     let answer = executor.reboot(&boot::boot_id().unwrap(), false).await.unwrap();
-    assert_eq!(serde_json::from_str::<RebootReport>(&answer).unwrap(), RebootReport::Accepted);
+    assert_eq!(answer.parse().unwrap(), RebootReport::Accepted);
     timeout(DEADLINE, served.task).await.expect("it leaves").unwrap().unwrap();
 }
 
@@ -239,7 +256,7 @@ async fn a_reboot_is_of_the_boot_it_was_asked_in_soft_reboots_counted() {
         (format!("{kernel}+2"), RebootReport::Accepted),
     ] {
         let answer = executor.reboot(&boot, false).await.unwrap();
-        assert_eq!(serde_json::from_str::<RebootReport>(&answer).unwrap(), report, "{boot}");
+        assert_eq!(answer.parse().unwrap(), report, "{boot}");
     }
     // Soft-reboots are off unless they are asked for.
     assert_eq!(*asked.lock().unwrap(), ["RebootWithFlags 1"]);
@@ -421,12 +438,12 @@ async fn what_failed_is_denied_until_an_admin_lifts_it_and_nothing_else_is_lifte
     for (name, expected) in
         [("2.0.0", ["release 2.0.0"]), ("web:1", ["image web:1 (docker, 0123456789ab)"])]
     {
-        let denials: Denials = serde_json::from_str(&executor.denied().await.unwrap()).unwrap();
+        let denials = executor.denied().await.unwrap().parse().unwrap();
         let lift = denials.named(&BTreeSet::new(), name).unwrap();
         assert_eq!(lift.words(), expected);
-        executor.allow(&serde_json::to_string(&lift).unwrap()).await.unwrap();
+        executor.allow(Json::new(&lift).unwrap()).await.unwrap();
     }
-    let denials: Denials = serde_json::from_str(&executor.denied().await.unwrap()).unwrap();
+    let denials = executor.denied().await.unwrap().parse().unwrap();
     assert_eq!(denials.releases.keys().map(ToString::to_string).collect::<Vec<_>>(), ["1.0.0"]);
     assert!(denials.images.is_empty());
 }
@@ -451,6 +468,6 @@ async fn a_plan_that_would_be_refused_is_told_before_it_is_begun() {
     let _served = serve(&bus, vec![own_user()], NEVER_IDLE).await;
     let executor = ExecutorProxy::new(&bus.connect().await).await.unwrap();
     let said = executor.against(&"ab".repeat(32)).await.unwrap();
-    let why: Option<String> = serde_json::from_str(&said).unwrap();
+    let why = said.parse().unwrap();
     assert!(why.unwrap().contains("is not staged"));
 }

@@ -44,6 +44,24 @@ impl Way {
     }
 }
 
+/// The result of a test on one way.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Tested {
+    /// The way.
+    pub way: Way,
+    /// Why it failed, if it did.
+    pub error: Option<String>,
+}
+
+impl std::fmt::Display for Tested {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.error {
+            None => write!(out, "{}: sent", self.way.word()),
+            Some(why) => write!(out, "{}: failed: {why}", self.way.word()),
+        }
+    }
+}
+
 /// Which messages are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wishes {

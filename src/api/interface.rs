@@ -1,0 +1,80 @@
+//! Declares a D-Bus interface once, for both of its ends.
+
+use zbus::{Connection, message::Header};
+
+/// The entrance of a service: every method call passes through [`Gate::admit`].
+///
+/// The methods are implemented on [`Gate::Call`], so none of them can run for a caller who was not admitted.
+pub trait Gate: Send + Sync + 'static {
+    /// An admitted call. It is dropped when the method has ended.
+    type Call: Send + Sync;
+    /// The error reply.
+    type Error;
+
+    /// Checks the rights of the caller who sent `header`.
+    fn admit(
+        &self,
+        bus: &Connection,
+        header: &Header<'_>,
+    ) -> impl Future<Output = Result<Self::Call, Self::Error>> + Send;
+}
+
+/// Generates three items from one list of methods, so that the compiler refuses a mismatch between the two ends:
+///
+/// - `client: Name` gives `NameProxy`, for callers;
+/// - `methods` is the trait that the service implements;
+/// - `object` wraps the service's [`Gate`] for the object server.
+macro_rules! interface {
+    (
+        name: $name:tt, service: $service:tt, path: $path:tt, error: $error:ty,
+        client: $client:ident, methods: $methods:ident, object: $object:ident;
+        $($(#[$doc:meta])* fn $method:ident($($arg:ident: $type:ty),*) $(-> $reply:ty)?;)*
+        $(signals {
+            $($(#[$signal_doc:meta])* fn $signal:ident($($field:ident: $field_type:ty),*);)*
+        })?
+    ) => {
+        #[doc = concat!("The client of `", $name, "`.")]
+        #[zbus::proxy(interface = $name, default_service = $service, default_path = $path)]
+        pub trait $client {
+            $($(#[$doc])* fn $method(&self, $($arg: $type),*) -> zbus::Result<($($reply)?)>;)*
+        }
+
+        #[doc = concat!("The methods of `", $name, "`, as the service implements them.")]
+        pub trait $methods {
+            $(
+                $(#[$doc])*
+                fn $method(
+                    &self,
+                    $($arg: $type),*
+                ) -> impl Future<Output = Result<($($reply)?), $error>> + Send;
+            )*
+        }
+
+        #[doc = concat!("Serves `", $name, "` to the callers that `G` admits.")]
+        pub struct $object<G>(pub G);
+
+        #[zbus::interface(name = $name, introspection_docs = false)]
+        impl<G: $crate::Gate<Call: $methods, Error = $error>> $object<G> {
+            $(
+                async fn $method(
+                    &self,
+                    $($arg: $type,)*
+                    #[zbus(connection)] bus: &zbus::Connection,
+                    #[zbus(header)] header: zbus::message::Header<'_>,
+                ) -> Result<($($reply)?), $error> {
+                    self.0.admit(bus, &header).await?.$method($($arg),*).await
+                }
+            )*
+            $($(
+                $(#[$signal_doc])*
+                #[zbus(signal)]
+                pub async fn $signal(
+                    emitter: &zbus::object_server::SignalEmitter<'_>,
+                    $($field: $field_type),*
+                ) -> zbus::Result<()>;
+            )*)?
+        }
+    };
+}
+
+pub(crate) use interface;
