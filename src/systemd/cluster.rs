@@ -7,7 +7,7 @@ use lockkeeper_core::{
     workloads::cluster::{Found, Managers},
 };
 
-use super::{Systemd, SystemdError, failed};
+use super::{Systemd, SystemdError};
 
 /// Is there once the kernel has DRBD's module.
 const DRBD: &str = "/sys/module/drbd";
@@ -28,9 +28,7 @@ impl Systemd {
         all.extend(self.names(&[], &patterns).await?);
         let mut found = Vec::new();
         for name in all {
-            let path = self.manager().await?.load_unit(&name).await;
-            let path = path.map_err(failed(format!("LoadUnit {name}")))?;
-            let look = self.look(&name, path).await?;
+            let look = self.common_properties(&name).await?;
             found.push(Found {
                 load: look.get("LoadState"),
                 active: look.get("ActiveState"),

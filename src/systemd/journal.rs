@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Systemd, SystemdError, failed};
+use super::{Systemd, SystemdError};
 
 /// Reading takes this long at most.
 const READING: Duration = Duration::from_secs(20);
@@ -77,10 +77,9 @@ impl Systemd {
 impl Systemd {
     /// The last lines that a unit of the system has printed since its latest start. `None` if they cannot be read.
     pub async fn output_since_start(&self, name: &str, lines: usize) -> Option<String> {
-        let path = self.manager().await.ok()?.load_unit(name).await.ok()?;
         // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
         // while the unit waits for its restart.
-        let micros: u64 = self.look(name, path).await.ok()?.get("ConditionTimestamp");
+        let micros: u64 = self.common_properties(name).await.ok()?.get("ConditionTimestamp");
         let command = Command::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
             .arg(format!("--lines={lines}"))
@@ -97,9 +96,7 @@ impl Systemd {
         name: &str,
         at: Timestamp,
     ) -> Result<bool, SystemdError> {
-        let path = self.manager().await?.load_unit(name).await;
-        let path = path.map_err(failed(format!("LoadUnit {name}")))?;
-        let look = self.look(name, path).await?;
+        let look = self.common_properties(name).await?;
         for property in ["BindsTo", "Requires", "Requisite", "PartOf", "StopPropagatedFrom"] {
             for other in look.get::<Vec<String>>(property) {
                 let other = self.unit(&other).await?;

@@ -1,4 +1,4 @@
-//! Reading units: lists, and all of one unit's properties in one look.
+//! Reading units: lists, and one unit's properties in one call.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -22,6 +22,10 @@ use crate::restore_policies;
 
 /// Kinds of units that may carry a workload.
 const RECORDED: [&str; 6] = ["*.service", "*.timer", "*.socket", "*.path", "*.mount", "*.target"];
+/// The interface that all types of units have.
+const UNIT: &str = "org.freedesktop.systemd1.Unit";
+/// systemd takes the empty name for all interfaces of a unit.
+const ALL_INTERFACES: &str = "";
 
 impl Systemd {
     pub(super) async fn manager(&self) -> Result<ManagerProxy<'_>, SystemdError> {
@@ -67,27 +71,29 @@ impl Systemd {
 
     /// One unit as it is now; one that does not exist has `load` "not-found".
     pub async fn unit(&self, name: &str) -> Result<Unit, SystemdError> {
-        let path = self.manager().await?.load_unit(name).await;
-        let path = path.map_err(failed(format!("LoadUnit {name}")))?;
-        let look = self.look(name, path).await?;
-        Ok(unit(name, &look))
+        // Other types need properties of their own interface. A `Get` for each costs the bus about as much as it
+        // saves systemd, and the values would be from different moments.
+        let interface =
+            if name.rsplit('.').next() == Some("target") { UNIT } else { ALL_INTERFACES };
+        Ok(unit(name, &self.properties(name, interface).await?))
     }
 
     /// Names of the units that `name` cannot do without.
     pub async fn required(&self, name: &str) -> Result<Vec<String>, SystemdError> {
-        let path = self.manager().await?.load_unit(name).await;
-        let path = path.map_err(failed(format!("LoadUnit {name}")))?;
-        Ok(self.look(name, path).await?.get("Requires"))
+        Ok(self.common_properties(name).await?.get("Requires"))
     }
 
-    pub(super) async fn look(
-        &self,
-        name: &str,
-        path: OwnedObjectPath,
-    ) -> Result<Look, SystemdError> {
+    /// The properties that all types of units have. For the rest, systemd reads a dozen files of the kernel's.
+    pub(super) async fn common_properties(&self, name: &str) -> Result<Look, SystemdError> {
+        self.properties(name, UNIT).await
+    }
+
+    async fn properties(&self, name: &str, interface: &str) -> Result<Look, SystemdError> {
+        let path = self.manager().await?.load_unit(name).await;
+        let path = path.map_err(failed(format!("LoadUnit {name}")))?;
         let proxy = self.object("org.freedesktop.systemd1", path).await;
         let proxy = proxy.map_err(failed(format!("the path of {name}")))?;
-        let all = proxy.get_all("").await.map_err(failed(format!("GetAll of {name}")))?;
+        let all = proxy.get_all(interface).await.map_err(failed(format!("GetAll of {name}")))?;
         if !all.contains_key("ActiveState") {
             return Err(SystemdError::Property { unit: name.to_owned(), property: "ActiveState" });
         }
@@ -149,9 +155,7 @@ impl Systemd {
         if restart.load == "loaded" {
             units.insert(restart.name.clone(), restart);
         }
-        let path = self.manager().await?.load_unit("default.target").await;
-        let path = path.map_err(failed("LoadUnit default.target"))?;
-        let default = self.look("default.target", path).await?.get("Id");
+        let default = self.common_properties("default.target").await?.get("Id");
         // machined is the system's.
         let machines = match self.runtime() {
             None => self.machines_by_hand().await?,
@@ -212,7 +216,7 @@ impl Systemd {
         let proxy = self.object("org.freedesktop.systemd1", path).await;
         let proxy = proxy.map_err(failed(format!("the path of {name}")))?;
         // Not everything: for the rest systemd reads a dozen files of the kernel's.
-        let unit = proxy.get_all("org.freedesktop.systemd1.Unit").await;
+        let unit = proxy.get_all(UNIT).await;
         let mut all = unit.map_err(failed(format!("GetAll of {name}")))?;
         for property in ["Type", "StandardInput"] {
             let value = proxy.get("org.freedesktop.systemd1.Service", property).await;
