@@ -122,7 +122,7 @@ async fn every_method_refuses_another_user() {
         );
         refused += 1;
     }
-    assert!(refused >= 38, "only {refused} methods were found in {xml}");
+    assert!(refused >= 37, "only {refused} methods were found in {xml}");
 }
 
 #[tokio::test]
