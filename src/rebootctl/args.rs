@@ -3,7 +3,6 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
-use lockkeeper_config::duration;
 
 use super::{
     channel::args::ChannelArgs,
@@ -11,6 +10,7 @@ use super::{
     fleet_args::{Listing, Until},
     image_slots::SlotsArgs,
     rollback::RollbackArgs,
+    values::duration,
     windows::WindowsArgs,
 };
 
@@ -464,11 +464,6 @@ pub struct BalancerArgs {
     /// Root of the configuration tree.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
-}
-
-/// A duration as in configuration files.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    duration::parse(text).map_err(|error| format!("{error}; {}", error.help()))
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod probe;
 mod render;
 mod rollback;
 mod times;
+mod values;
 pub mod windows;
 
 pub use args::Args;

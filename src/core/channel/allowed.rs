@@ -6,7 +6,7 @@ use super::{
     archive::Archive,
     release::{Package, Release},
 };
-use crate::packages::choice::Distribution;
+use crate::packages::choice::origin::Distribution;
 
 /// Architectures of what runs on each: as installed, that is as good as the machine's own.
 const ON_EACH: [&str; 2] = ["all", "noarch"];

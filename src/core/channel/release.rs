@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     digest::is_sha256,
-    packages::{choice::Distribution, plan::SystemImage},
+    packages::{choice::origin::Distribution, plan::SystemImage},
 };
 
 /// Format of a [`Release`].

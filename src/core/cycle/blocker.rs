@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    state::Job,
+    job::Job,
     verdict::{Verdict, Word},
 };
 use crate::workloads::health::Evidence;

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    blocker::Blocker, command::News, effect::EffectId, rollback::RollbackRequest, state::Accepted,
+    blocker::Blocker, command::News, effect::EffectId, job::Accepted, rollback::RollbackRequest,
 };
 use crate::{
     lock::semaphore::Views,

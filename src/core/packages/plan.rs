@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::choice::{KeptBack, Objection};
+use super::choice::objection::{KeptBack, Objection};
 use crate::digest::{hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    container::Engine,
-    record::{Container, Unit},
+    container::{Container, Engine},
+    unit::Unit,
 };
 use crate::container_images::name::is_same;
 

@@ -8,7 +8,7 @@ use lockkeeper_core::channel::{archive::Archive, pins::Pin, release::Urgency};
 use lockkeeper_publish::Whose;
 use semver::{Version, VersionReq};
 
-use crate::args::duration;
+use crate::values::duration;
 
 /// Create, publish and inspect release channels.
 #[derive(Debug, Args)]

@@ -16,8 +16,8 @@ use crate::{channel::allowed::Allowed, glob::any_matches};
 mod candidate;
 mod code;
 pub mod faulty;
-mod objection;
-mod origin;
+pub(crate) mod objection;
+pub(crate) mod origin;
 pub mod upgrade;
 
 /// All that packages are chosen by.
