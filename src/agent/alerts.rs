@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use lockkeeper_config::settings::Alerts;
 use lockkeeper_core::{
-    error::chain, fleet::metrics::ALERT_PREFIX, glob::any_matches, workloads::health::Evidence,
+    error::chain,
+    fleet::metrics::ALERT_PREFIX,
+    glob::any_matches,
+    text::{Replacement, head},
+    workloads::health::Evidence,
 };
 use lockkeeper_http::{self as http, Peer};
 use serde::Deserialize;
@@ -52,7 +56,7 @@ struct Labels {
 pub async fn firing(alerts: &Alerts) -> Evidence {
     let judged = ask(alerts).await.and_then(|text| judge(&text, &alerts.ignore));
     judged.unwrap_or_else(|why| Evidence::Unknown {
-        why: format!("{}: {}", alerts.url, short(&why, ERROR)),
+        why: format!("{}: {}", alerts.url, head(&why, Replacement::Nothing, ERROR)),
     })
 }
 
@@ -104,17 +108,15 @@ pub fn judge(text: &[u8], ignore: &[String]) -> Result<Evidence, String> {
 }
 
 fn sentence(Alert { labels, .. }: &Alert) -> String {
-    let (name, instance) = (short(&labels.alertname, NAME), short(&labels.instance, NAME));
+    let (name, instance) = (
+        head(&labels.alertname, Replacement::Nothing, NAME),
+        head(&labels.instance, Replacement::Nothing, NAME),
+    );
     if instance.is_empty() {
         format!("alert {name} is firing")
     } else {
         format!("alert {name} is firing ({instance})")
     }
-}
-
-/// The beginning of a text of somebody else's, without what could move a terminal's cursor.
-fn short(text: &str, most: usize) -> String {
-    text.chars().filter(|letter| !letter.is_control()).take(most).collect()
 }
 
 #[cfg(test)]

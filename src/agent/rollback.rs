@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper_api::{executor::ExecutorProxy, rollback::RollbackPreview};
-use lockkeeper_core::{cycle::rollback::RollbackRequest, error::chain, fleet::text};
+use lockkeeper_core::{cycle::rollback::RollbackRequest, error::chain, text};
 use lockkeeper_host::clock;
 use zbus::Connection;
 

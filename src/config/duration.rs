@@ -1,10 +1,8 @@
-//! Durations as people write them: `45m`, `1h 30m`, `2d`, `4 hours`.
+//! Parses durations as people write them: `45m`, `1h 30m`, `2d`, `4 hours`.
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
-/// Unit names, the largest first, with their length in milliseconds.
-const UNITS: [(&str, u64); 5] =
-    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+use lockkeeper_core::text::DURATION_UNITS;
 
 /// Why a text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,30 +76,6 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     Ok(Duration::from_millis(millis))
 }
 
-/// The same form back, the shortest there is: `1h 30m`, `0s`. Less than a millisecond is dropped.
-#[must_use]
-pub fn format(duration: Duration) -> String {
-    let mut left = duration.as_millis();
-    let mut text = String::new();
-    for (unit, length) in UNITS {
-        let count = left / u128::from(length);
-        left %= u128::from(length);
-        if count > 0 {
-            let space = if text.is_empty() { "" } else { " " };
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{space}{count}{unit}");
-        }
-    }
-    if text.is_empty() { "0s".to_owned() } else { text }
-}
-
-/// [`format`], cut to its two largest units, for people: `3d 4h`, `12m 5s`.
-#[must_use]
-pub fn rough(duration: Duration) -> String {
-    let whole = format(Duration::from_secs(duration.as_secs()));
-    whole.split(' ').take(2).collect::<Vec<_>>().join(" ")
-}
-
 fn split(text: &str, belongs: impl Fn(u8) -> bool) -> (&str, &str) {
     let end = text.bytes().position(|byte| !belongs(byte)).unwrap_or(text.len());
     // Both rules end at an ASCII character or at the end, so this is a character boundary.
@@ -114,7 +88,7 @@ fn unit_length(number: &str, unit: &str) -> Result<u64, DurationError> {
     }
     // To systemd, `M` is a month.
     let known = meant(unit).filter(|_| unit != "M");
-    let known = UNITS.iter().find(|(name, _)| Some(*name) == known);
+    let known = DURATION_UNITS.iter().find(|(name, _)| Some(*name) == known);
     known.map(|(_, length)| *length).ok_or_else(|| DurationError::UnknownUnit(unit.to_owned()))
 }
 

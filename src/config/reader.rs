@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use lockkeeper_core::text::{Replacement, printable};
 use toml::{
     Spanned,
     de::{DeString, DeTable, DeValue},
@@ -118,7 +119,7 @@ impl Reader<'_> {
     }
 
     fn push(&mut self, place: Place, kind: Kind, key: &str, problem: String, help: Option<String>) {
-        let (file, key) = (place.file.clone(), printable(key));
+        let (file, key) = (place.file.clone(), printable(key, Replacement::Mark, &[]));
         self.errors.push(ConfigError { file, place: Some(place), key, kind, problem, help });
     }
 
@@ -147,9 +148,4 @@ impl Reader<'_> {
         let value = entries.into_iter().collect::<Option<Vec<T>>>()?;
         Some(Located { value, origin: Origin::File(self.lines.place(node.span().start)) })
     }
-}
-
-/// A key as it can be shown on one line of a terminal.
-fn printable(key: &str) -> String {
-    key.chars().map(|letter| if letter.is_control() { '\u{fffd}' } else { letter }).collect()
 }

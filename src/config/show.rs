@@ -2,13 +2,15 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_core::{
+    packages::choice::Origins,
+    text::{self, Precision},
+};
 use semver::VersionReq;
 use serde_json::Value;
 
 use super::{
     choices::Choice,
-    duration,
     origin::{Located, Origin},
     rate::Rate,
 };
@@ -37,7 +39,7 @@ pub(super) trait Show {
 
 impl Show for Duration {
     fn show(&self) -> Value {
-        Value::String(duration::format(*self))
+        Value::String(text::duration(*self, Precision::Exact))
     }
 }
 

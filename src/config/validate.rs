@@ -11,6 +11,7 @@ use lockkeeper_core::{
         messages::{digest::Rhythm, outbox::Wishes},
         missed::Rules,
     },
+    text::{self, Precision},
     window::Schedule,
 };
 use semver::VersionReq;
@@ -19,7 +20,6 @@ use url::Url;
 use super::{
     address,
     choices::Digest,
-    duration,
     entries::{FreezeEntry, WindowEntry},
     error::{ConfigError, Kind},
     image_slots,
@@ -274,7 +274,7 @@ fn conflict(
     let (key, value) = if strength(&one) >= strength(&other) { one } else { other };
     let place = value.origin.place()?.clone();
     let show = |(key, value): Named<'_>| {
-        format!("{key} ({}, {})", duration::format(value.value), value.origin)
+        format!("{key} ({}, {})", text::duration(value.value, Precision::Exact), value.origin)
     };
     Some(ConfigError {
         file: Arc::clone(&place.file),

@@ -11,6 +11,7 @@ use lockkeeper_core::{
     cycle::hook::Point,
     lock::semaphore::{MOST_GROUPS, is_group_name},
     packages::choice::{Origins, Pattern},
+    text::{self, Precision},
 };
 use semver::VersionReq;
 use toml::de::DeValue;
@@ -93,10 +94,16 @@ pub(super) fn between(
             let bound =
                 |word, bound| (format!("{text:?} is too {word}"), Some(format!("at {bound}")));
             if value < least {
-                return Err(bound("short", format!("least \"{}\"", duration::format(least))));
+                return Err(bound(
+                    "short",
+                    format!("least \"{}\"", text::duration(least, Precision::Exact)),
+                ));
             }
             if value > most {
-                return Err(bound("long", format!("most \"{}\"", duration::format(most))));
+                return Err(bound(
+                    "long",
+                    format!("most \"{}\"", text::duration(most, Precision::Exact)),
+                ));
             }
             Ok(value)
         })

@@ -6,7 +6,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use lockkeeper_core::lock::semaphore::{Holder, Refusal, SlotsView};
+use lockkeeper_core::{
+    lock::semaphore::{Holder, Refusal, SlotsView},
+    text::one_line,
+};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     SlotStore, StoreError,
@@ -174,10 +177,9 @@ pub(super) fn failed(error: &StoreError) -> Answer {
 /// The claim of a client. Its id may be all that is known of it.
 fn claim(client: &Client) -> Holder {
     let name = if client.name.is_empty() { &client.params.id } else { &client.name };
-    let shown = name.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
     Holder {
         node: client.params.id.clone(),
-        name: shown.collect(),
+        name: one_line(name),
         nonce: NONCE.to_owned(),
         since: clock::wall(),
         reason: "fleet-lock".to_owned(),

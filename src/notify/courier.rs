@@ -7,16 +7,13 @@ use lockkeeper_config::{
     notify::{Notify, WebhookFormat},
 };
 use lockkeeper_core::{
-    fleet::{
-        messages::{
-            mail::mail,
-            message::Message,
-            outbox::{Tested, Way},
-            webhook,
-        },
-        text,
+    fleet::messages::{
+        mail::mail,
+        message::Message,
+        outbox::{Tested, Way},
+        webhook,
     },
-    local_time,
+    text,
 };
 use lockkeeper_host::clock;
 use lockkeeper_http::{self as http, Peer};
@@ -77,7 +74,7 @@ impl Courier {
 
     pub(super) async fn deliver(&self, way: Way, message: &Message) -> Result<(), Failure> {
         let zone = config::system_zone(Path::new("/")).zone;
-        let lines = message.lines.iter().map(|line| local_time::within(line, &zone));
+        let lines = message.lines.iter().map(|line| text::localize(line, &zone));
         let link = Some(self.notify.page_url.clone()).filter(|url| !url.is_empty());
         let message = Message { lines: lines.chain(link).collect(), ..message.clone() };
         match way {

@@ -2,7 +2,10 @@
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::StatusDoc;
-use lockkeeper_core::cycle::verdict::{Verdict, Word};
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, Word},
+    text::{Replacement, head},
+};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
@@ -77,12 +80,8 @@ pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
 
 /// One line of a terminal, whatever the text has in it.
 fn line(text: &str) -> String {
-    let plain = text.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
-    let mut line: String = plain.clone().take(LONGEST).collect();
-    if plain.count() > LONGEST {
-        line.push('…');
-    }
-    format!("lockkeeper: {line}\n")
+    let more = if text.chars().count() > LONGEST { "…" } else { "" };
+    format!("lockkeeper: {}{more}\n", head(text, Replacement::Space, LONGEST))
 }
 
 #[cfg(test)]

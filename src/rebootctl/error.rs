@@ -11,7 +11,7 @@
 //! | 6 | `doctor` found trouble |
 
 use lockkeeper_api::error::reply;
-use lockkeeper_core::{error::chain, fleet::text::one_line};
+use lockkeeper_core::{error::chain, text::one_line};
 use lockkeeper_lock::StoreError;
 
 /// Exit code of a `doctor` that found trouble.

@@ -3,9 +3,12 @@
 use std::fmt::Write as _;
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_core::fleet::{forecast::Forecast, overview::Machine, text::line};
+use lockkeeper_core::{
+    fleet::{forecast::Forecast, overview::Machine},
+    text::{TimeStyle, ago, line, time},
+};
 
-use super::render::{ago, table};
+use super::render::table;
 
 /// `nodes`.
 #[must_use]
@@ -59,7 +62,7 @@ pub fn forecast(forecast: &Forecast, zone: &TimeZone) -> String {
     let mut text = format!("{}\n\n", forecast.summary());
     if !forecast.outages.is_empty() {
         let rows = forecast.outages.iter().map(|outage| {
-            let from = zone.to_datetime(outage.from).strftime("%a %d %b %H:%M").to_string();
+            let from = time(outage.from, zone, TimeStyle::Date);
             let from = if outage.begun { "under way" } else { &from };
             [from, &outage.length(), &outage.name, &outage.groups.join("+"), &outage.what].map(cell)
         });

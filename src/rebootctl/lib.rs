@@ -17,7 +17,6 @@ mod plans;
 mod probe;
 mod render;
 mod rollback;
-mod times;
 mod values;
 pub mod windows;
 

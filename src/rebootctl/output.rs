@@ -3,11 +3,13 @@
 use std::{
     fmt::Write as _,
     io::{self, Write},
+    path::Path,
 };
 
-use lockkeeper_core::fleet::text::steers_terminal;
+use lockkeeper_config::system_zone;
+use lockkeeper_core::text::{Replacement, localize, printable, steers_terminal};
 
-use super::{error::CliError, times};
+use super::error::CliError;
 
 /// Prints text for people.
 pub(super) fn print(text: &str) -> Result<u8, CliError> {
@@ -15,11 +17,11 @@ pub(super) fn print(text: &str) -> Result<u8, CliError> {
 }
 
 /// `text` with local times, and without characters that steer a terminal. Newlines and tabs stay, so a caller that
-/// embeds foreign text in a line must pass it through [`lockkeeper_core::fleet::text::one_line`].
+/// embeds foreign text in a line must pass it through [`lockkeeper_core::text::one_line`].
 #[must_use]
 pub fn for_people(text: &str) -> String {
-    times::local(text)
-        .replace(|letter| steers_terminal(letter) && !matches!(letter, '\n' | '\t'), " ")
+    let local = localize(text, &system_zone(Path::new("/")).zone);
+    printable(&local, Replacement::Space, &['\n', '\t'])
 }
 
 /// Prints text as it is.

@@ -14,6 +14,7 @@ use lockkeeper_core::{
         choice::{KeptBack, kernel_left_out},
         plan::{PackageChange, Plan, SystemImage},
     },
+    text::{Replacement, printable},
 };
 use lockkeeper_host::os_release;
 
@@ -140,17 +141,12 @@ pub fn changelogs(found: &[Changelog]) -> String {
     let one = |changelog: &Changelog| match &changelog.text {
         Some(text) => {
             let urgency = changelog.urgency.as_deref().unwrap_or("unknown");
-            format!("== {} (urgency {urgency})\n\n{}\n", changelog.name, printable(text))
+            let text = printable(text, Replacement::Mark, &['\n', '\t']);
+            format!("== {} (urgency {urgency})\n\n{text}\n", changelog.name)
         }
         None => format!("== {}\n\nneither it nor its archive has a changelog\n", changelog.name),
     };
     found.iter().map(one).collect::<Vec<_>>().join("\n")
-}
-
-/// What a package brings is not let at the terminal.
-fn printable(text: &str) -> String {
-    let odd = |letter: &char| letter.is_control() && *letter != '\n' && *letter != '\t';
-    text.chars().map(|letter| if odd(&letter) { '\u{fffd}' } else { letter }).collect()
 }
 
 /// A kernel that comes from an archive of its own, and is left out with that.

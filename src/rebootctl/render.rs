@@ -7,9 +7,9 @@ use lockkeeper_api::agent::{AcceptedDoc, LockDoc, QueuedDoc, StatusDoc};
 use lockkeeper_core::{
     cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
     doctor::{Finding, Severity},
-    fleet::text::one_line,
     lock::history::Entry,
     reboot::stale::{Fate, Report},
+    text::{Replacement, ago, head, one_line, utc},
     workloads::{boot::Comes, outlook::Outlook, owner::Owner},
 };
 
@@ -165,7 +165,7 @@ pub fn history(entries: &[Entry]) -> String {
         return "nothing has happened yet\n".to_owned();
     }
     let rows = entries.iter().map(|entry| {
-        let at = entry.at.strftime("%Y-%m-%d %H:%M:%SZ").to_string();
+        let at = utc(entry.at);
         let release = entry.release.as_deref().map(|id| id.get(..12).unwrap_or(id));
         let why = match release {
             Some(release) if entry.reason.is_empty() => release.to_owned(),
@@ -290,7 +290,7 @@ pub(crate) fn bar(progress: &Progress) -> String {
     let full = usize::from((*percent).min(100)) / 5;
     let bar = format!("[{}{}]", "#".repeat(full), "-".repeat(20 - full));
     let line = format!("{bar} {percent:>3} %  {doing}: {step}");
-    line.chars().filter(|letter| !letter.is_control()).take(79).collect()
+    head(&line, Replacement::Nothing, 79)
 }
 
 /// `doctor`: each finding, and under it what fixes it.
@@ -322,20 +322,6 @@ pub(super) fn line(verdict: &Verdict, now: Timestamp) -> String {
 
 fn or_dash(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
-}
-
-/// `3m ago`; the instant itself when it is in the future (another machine's clock).
-#[must_use]
-pub fn ago(at: Timestamp, now: Timestamp) -> String {
-    let secs = now.as_second() - at.as_second();
-    match secs {
-        i64::MIN..=-5 => at.to_string(),
-        -4..=4 => "just now".to_owned(),
-        5..=59 => format!("{secs}s ago"),
-        60..=3599 => format!("{}m ago", secs / 60),
-        3600..=86_399 => format!("{}h {}m ago", secs / 3600, secs % 3600 / 60),
-        _ => format!("{}d {}h ago", secs / 86_400, secs % 86_400 / 3600),
-    }
 }
 
 /// Left-aligned columns, two spaces apart, no trailing blanks. Each row stays on one line.
@@ -508,19 +494,5 @@ mod tests {
         );
         let nothing = stale(&Report::default());
         assert_eq!(nothing, "nothing runs on files that were deleted or replaced\n");
-    }
-
-    #[test]
-    fn ages_read_like_speech() {
-        let now = at("2026-11-23T10:00:00Z");
-        for (then, said) in [
-            ("2026-11-23T09:59:58Z", "just now"),
-            ("2026-11-23T09:59:30Z", "30s ago"),
-            ("2026-11-23T09:00:00Z", "1h 0m ago"),
-            ("2026-11-20T08:00:00Z", "3d 2h ago"),
-            ("2026-11-23T11:00:00Z", "2026-11-23T11:00:00Z"),
-        ] {
-            assert_eq!(ago(at(then), now), said);
-        }
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use lockkeeper_api::rollback::{Change, RollbackPreview};
-use lockkeeper_core::fleet::text::one_line;
+use lockkeeper_core::text::one_line;
 
 use super::render::table;
 

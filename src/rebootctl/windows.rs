@@ -8,8 +8,11 @@ use std::{
 
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_config::{self as config, duration};
-use lockkeeper_core::window::{NotYet, Opening, Schedule, Span};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    text::{self, Precision, TimeStyle},
+    window::{NotYet, Opening, Schedule, Span},
+};
 use serde_json::{Value, json};
 
 use super::config::complain;
@@ -128,7 +131,7 @@ impl<'a> Answer<'a> {
             }
             Opening::OpenButWaiting { why: NotYet::TooShort, .. } => format!(
                 "open, but less than {} of it is left",
-                duration::format(self.schedule.min_remaining)
+                text::duration(self.schedule.min_remaining, Precision::Exact)
             ),
             Opening::Closed { .. } => "closed: outside every window".to_owned(),
             Opening::Frozen { reason, .. } => format!("frozen: {reason}"),
@@ -179,14 +182,14 @@ impl<'a> Answer<'a> {
         let seen_from = span.opens.unwrap_or(self.at);
         writeln!(out, "  opens   {}", self.ahead(span.opens, seen_from))?;
         let length = match span.length() {
-            Some(length) => format!(", open for {}", duration::rough(length)),
+            Some(length) => format!(", open for {}", text::duration(length, Precision::TwoUnits)),
             None => String::new(),
         };
         let short = match self.schedule.first_moment(*span, self.place) {
             Some(_) => String::new(),
             None => format!(
                 ": too short to begin, min_remaining is {}",
-                duration::format(self.schedule.min_remaining)
+                text::duration(self.schedule.min_remaining, Precision::Exact)
             ),
         };
         let closes = match span.closes {
@@ -202,26 +205,22 @@ impl<'a> Answer<'a> {
             return NOT_SOON.to_owned();
         };
         let wait = Duration::try_from(instant.duration_since(self.at)).unwrap_or_default();
-        format!("{}, in {}", self.moment(instant, seen_from), duration::rough(wait))
+        format!(
+            "{}, in {}",
+            self.moment(instant, seen_from),
+            text::duration(wait, Precision::TwoUnits)
+        )
     }
 
     /// An instant in the zone of the window that is or comes open at `seen_from`, and in UTC.
     fn moment(&self, instant: Timestamp, seen_from: Timestamp) -> String {
         let zone = self.schedule.zone_at(seen_from).unwrap_or(&self.system);
-        let local = instant.to_zoned_datetime(zone.clone());
-        let time = if local.second() == 0 { "%H:%M" } else { "%H:%M:%S" };
-        let local = local.strftime(&format!("%a %Y-%m-%d {time} %Z")).to_string();
-        format!("{local}  ({})", seconds(instant))
+        format!("{}  ({})", text::time(instant, zone, TimeStyle::Calendar), text::utc(instant))
     }
 }
 
 const NOT_SOON: &str = "not in the next 400 days";
 
 fn utc(instant: Option<Timestamp>) -> Value {
-    instant.map_or(Value::Null, |instant| Value::String(seconds(instant)))
-}
-
-/// RFC 3339 in UTC, whole seconds.
-fn seconds(instant: Timestamp) -> String {
-    instant.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    instant.map_or(Value::Null, |instant| Value::String(text::utc(instant)))
 }

@@ -1,6 +1,6 @@
 //! The reason of a failure: short enough to read in `status` or a message, with the failing program's own error.
 
-use crate::fleet::text::{cut, one_line};
+use crate::text::{Replacement, cut, one_line, printable};
 
 /// The longest reason: five lines of 100 characters.
 pub(crate) const MAX_BYTES: usize = 500;
@@ -125,7 +125,7 @@ fn message(line: &str) -> Option<String> {
         ids.is_some_and(|(pid, tid)| pid.parse::<u32>().is_ok() && tid.parse::<u32>().is_ok())
     };
     let words: Vec<&str> = text.split(' ').filter(|word| !is_process(word)).collect();
-    let text: String = words.join(" ").chars().filter(|letter| !letter.is_control()).collect();
+    let text = printable(&words.join(" "), Replacement::Nothing, &[]);
     let is_noise = text.is_empty() || INIT_TOOL_LINES.iter().any(|start| text.starts_with(start));
     (!is_noise).then(|| cut(&text, LINE_BYTES))
 }

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::{
-    overview::{Fleet, Machine},
-    text,
-};
+use super::overview::{Fleet, Machine};
 use crate::{
     cycle::verdict::{Concern, Word},
     lock::semaphore::{Halt, Holder},
+    text,
 };
 
 /// The page names machines that have had no successful check for this long.
@@ -149,9 +147,11 @@ fn unchecked(machine: &Machine, now: Timestamp, limit: Duration) -> Option<Strin
     // A machine that checks once a week is not late after a day.
     let limit = limit.as_secs().max(2 * u64::from(report.pace.check));
     let late = |since: Option<Timestamp>, cause: Word, what: &str| {
-        let age = now.as_second() - since?.as_second();
+        let since = since?;
+        let age = now.as_second() - since.as_second();
         let why = || says(machine, |word| word == cause).unwrap_or_else(|| machine.sentence());
-        let text = || format!("no successful check{what} for {}: {}", text::span(age), why());
+        let text =
+            || format!("no successful check{what} for {}: {}", text::elapsed(since, now), why());
         (u64::try_from(age).ok()? >= limit).then(text)
     };
     late(report.last_check.or(report.known_since), Word::CheckFailed, "")

@@ -4,7 +4,6 @@ use jiff::Timestamp;
 
 use super::{
     record::{ALWAYS, Count, NodeRecord, Pace, Report, Versions, Wanted, Writer},
-    text,
     timeline::{Timeline, subject},
 };
 use crate::{
@@ -20,6 +19,7 @@ use crate::{
         choice::KeptBack,
         plan::{Plan, PlanId, Why},
     },
+    text,
     time::Now,
     window::{Opening, Schedule, Span},
     workloads::health::Evidence,

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    record::{EarlierWriter, NodeRecord, Report},
-    text,
-};
+use super::record::{EarlierWriter, NodeRecord, Report};
+use crate::text;
 
 /// An earlier writer is forgotten when the current one has checked for updates so often without being overwritten.
 const CHECKS: u8 = 3;

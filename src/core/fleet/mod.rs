@@ -12,5 +12,4 @@ pub(crate) mod outage;
 pub mod overview;
 pub mod record;
 pub mod select;
-pub mod text;
 pub mod timeline;

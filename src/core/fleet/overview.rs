@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     duplicates,
     record::{NodeRecord, Relayed, Report, shared},
+};
+use crate::{
+    lock::semaphore::{Holder, Views},
     text,
 };
-use crate::lock::semaphore::{Holder, Views};
 
 /// Stands for the verdict and the service state of a silent machine: silence must not look like health.
 pub const NOT_HEARD: &str = "not-heard";

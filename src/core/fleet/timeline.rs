@@ -3,12 +3,15 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{record::Cycle, text};
-use crate::cycle::{
-    gate,
-    job::{Ended, Job},
-    policy::Policy,
-    state::State,
+use super::record::Cycle;
+use crate::{
+    cycle::{
+        gate,
+        job::{Ended, Job},
+        policy::Policy,
+        state::State,
+    },
+    text,
 };
 
 /// Newest schema of [`Timeline`] known here.

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 pub use self::foreign::{Found, Held, Semaphore, Source};
 use super::{
-    fleet::text::one_line,
     lock::semaphore::{Slots, SlotsView},
+    text::one_line,
 };
 
 mod foreign;

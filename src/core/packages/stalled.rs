@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cycle::verdict::{Verdict, Word},
-    fleet::text::{line, span},
+    text::{Precision, duration, line},
     time::Now,
 };
 
@@ -80,7 +80,7 @@ impl ScriptWatch {
     /// The verdict, if the script has made no progress for `limit`, or has run for much longer.
     #[must_use]
     pub fn verdict(&self, limit: Duration, now: Now) -> Option<Verdict> {
-        let more_than = |time: Duration| span(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
+        let more_than = |time| duration(time, Precision::OneUnit);
         let (busy_limit, idle_since) = (limit.saturating_mul(BUSY_FACTOR), self.progress.1);
         let (state, since, named) = if now.mono.since(idle_since.mono) >= limit {
             (

@@ -8,6 +8,7 @@ use super::{
     outlook::{Outlook, Row},
     workload_state::Restarts,
 };
+use crate::text::{Replacement, head};
 
 /// So many sentences of one user are passed on.
 const SENTENCES: usize = 20;
@@ -80,8 +81,7 @@ fn named(user: &str, text: &str) -> String {
 /// A user's text, in one line and not too long.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    let plain = |letter: char| if letter.is_control() { ' ' } else { letter };
-    text.chars().take(LETTERS).map(plain).collect()
+    head(text, Replacement::Space, LETTERS)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::unit::{Unit, Units};
-use crate::fleet::text;
+use crate::text;
 
 /// So long after its start a job, or Compose, is waited for: some never end.
 const PATIENCE: SignedDuration = SignedDuration::from_hours(2);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_config::duration;
+use lockkeeper_core::text::{self, Precision};
 use lockkeeper_host::node;
 use lockkeeper_systemd::sessions;
 use tracing::info;
@@ -14,7 +14,7 @@ pub(crate) async fn announce(context: &Context, left: Duration) -> Result<(), Wo
     let sessions = context.systemd.sessions().await?;
     // It is for people: a machine without a readable name is told of all the same.
     let name = node::name().unwrap_or_else(|_| "this machine".to_owned());
-    let left = duration::format(left);
+    let left = text::duration(left, Precision::Exact);
     info!(sessions = sessions.len(), "telling who is logged in: updates begin in {left}");
     let text = format!(
         "\r\n{name} is taken out of service for updates in {left}, and may reboot.\r\n\

@@ -1,7 +1,7 @@
 //! Times as the page shows them: in the hub's time zone.
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_core::{fleet::text, local_time};
+use lockkeeper_core::text::{self, TimeStyle};
 
 /// The moment at which a page is made.
 pub(super) struct Clock {
@@ -12,20 +12,20 @@ pub(super) struct Clock {
 impl Clock {
     /// A sentence, with each instant in local time.
     pub(super) fn sentence(&self, text: impl AsRef<str>) -> String {
-        local_time::within(text.as_ref(), &self.zone)
+        text::localize(text.as_ref(), &self.zone)
     }
 
     pub(super) fn full(&self, at: &Timestamp) -> String {
-        self.sentence(at.to_string())
+        text::time(*at, &self.zone, TimeStyle::Full)
     }
 
     /// `Fri 02:10`.
     pub(super) fn short(&self, at: &Timestamp) -> String {
-        self.zone.to_datetime(*at).strftime("%a %H:%M").to_string()
+        text::time(*at, &self.zone, TimeStyle::Weekday)
     }
 
     /// `7 min`.
     pub(super) fn age(&self, at: &Timestamp) -> String {
-        text::span(self.now.as_second() - at.as_second())
+        text::elapsed(*at, self.now)
     }
 }

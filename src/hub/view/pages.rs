@@ -1,6 +1,6 @@
 //! What each template in `templates/` is given. The templates escape all of it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use askama::Template;
 use lockkeeper_core::{
@@ -8,9 +8,9 @@ use lockkeeper_core::{
         attention::{DAY, Kind, Trouble, troubles},
         forecast::{Forecast, forecast},
         overview::{Fleet, Machine},
-        text::{machines, span},
     },
     lock::history::Entry,
+    text::{Precision, duration, machines},
 };
 
 use super::{
@@ -139,7 +139,8 @@ impl<'a> MachinePage<'a> {
     }
 
     fn took(&self) -> Option<String> {
-        Some(span(self.machine?.report()?.pace.took?.into()))
+        let secs = self.machine?.report()?.pace.took?;
+        Some(duration(Duration::from_secs(secs.into()), Precision::OneUnit))
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 use lockkeeper_core::{
     error::chain,
     lock::{change::Change, history::Entry, semaphore::SlotsView},
+    text::{Replacement, head},
 };
 use lockkeeper_http::{self as http, Peer};
 use reqwest::{
@@ -320,8 +321,7 @@ fn synthetic(status: StatusCode, location: Option<&str>, body: &[u8]) -> Problem
 
 /// A text from outside, on one line and not too long.
 fn printable(text: &str) -> String {
-    let clean = text.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
-    clean.take(LONGEST_TEXT).collect()
+    head(text, Replacement::Space, LONGEST_TEXT)
 }
 
 /// Where a server is, and how it is spoken to.

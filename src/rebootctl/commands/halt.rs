@@ -5,8 +5,8 @@ use std::{fmt::Write, time::Duration};
 use lockkeeper_api::agent::{LockDoc, StatusDoc};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    fleet::text::one_line,
     lock::{change::AdminOp, halts::lifted_by, semaphore::Halt},
+    text::one_line,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::etcd::Access;

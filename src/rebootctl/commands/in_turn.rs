@@ -7,12 +7,12 @@ use std::{
 };
 
 use lockkeeper_api::agent::{ControlProxy, TurnDoc};
-use lockkeeper_core::{cycle::command::Turn, error::chain, fleet::text::one_line};
+use lockkeeper_core::{cycle::command::Turn, error::chain, text::one_line};
 use lockkeeper_host::foreground::{self, Signals};
 use lockkeeper_systemd::{Systemd, login::scheduled_shutdown};
 use tokio::time::{sleep, timeout};
 
-use crate::{error::CliError, times};
+use crate::{error::CliError, output::for_people};
 
 /// Between two questions to the agent.
 const LOOK: Duration = Duration::from_millis(250);
@@ -136,7 +136,7 @@ impl Session<'_> {
     /// Standard output belongs to the command. The terminal may have gone.
     fn say(&mut self, text: &str) {
         if self.said != text {
-            let line = one_line(&times::local(text));
+            let line = one_line(&for_people(text));
             let _ = writeln!(io::stderr(), "rebootctl: {line}");
             text.clone_into(&mut self.said);
         }

@@ -9,15 +9,13 @@ use std::{
 use lockkeeper_api::agent::LockDoc;
 use lockkeeper_core::{
     error::chain,
-    fleet::{
-        overview::{Fleet, Machine},
-        text::one_line,
-    },
+    fleet::overview::{Fleet, Machine},
     lock::{
         change::{AdminOp, Change},
         semaphore::Holder,
         whom::{self, Known, list},
     },
+    text::one_line,
 };
 use lockkeeper_host::{clock, node};
 

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::text::{self, Precision};
 use tail::Tail;
 use zbus::Connection;
 
@@ -86,16 +87,13 @@ impl fmt::Display for End {
             Self::Well => f.write_str("succeeded"),
             Self::Status(status) => write!(f, "failed with exit status {status}"),
             Self::Signal(signal) => write!(f, "was ended by signal {signal}"),
-            Self::Late(limit) => write!(f, "took longer than {}", seconds(*limit)),
+            Self::Late(limit) => {
+                write!(f, "took longer than {}", text::duration(*limit, Precision::Seconds))
+            }
             Self::Unstarted => f.write_str("cannot be executed"),
             Self::Stopped => f.write_str("was stopped"),
         }
     }
-}
-
-fn seconds(time: Duration) -> String {
-    let (whole, rest) = (time.as_secs(), time.subsec_millis());
-    if rest == 0 { format!("{whole} s") } else { format!("{whole}.{rest:03} s") }
 }
 
 impl Ended {

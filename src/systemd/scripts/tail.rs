@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::text::{Replacement, printable};
 use lockkeeper_host::command;
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::watch, task::JoinHandle, time::timeout};
 
@@ -35,7 +36,7 @@ impl Tail {
     /// The end of what was written.
     pub async fn end(mut self) -> String {
         let _ = timeout(PATIENCE, &mut self.reading).await;
-        printable(&String::from_utf8_lossy(&self.kept.borrow()))
+        printable(&String::from_utf8_lossy(&self.kept.borrow()), Replacement::Space, &['\n'])
     }
 }
 
@@ -53,12 +54,6 @@ async fn read(mut reader: pipe::Receiver, kept: watch::Sender<Vec<u8>>) {
             kept.drain(..kept.len().saturating_sub(KEPT));
         });
     }
-}
-
-/// Without what could move a terminal's cursor.
-fn printable(text: &str) -> String {
-    let odd = |letter: char| letter.is_control() && letter != '\n';
-    text.chars().map(|letter| if odd(letter) { ' ' } else { letter }).collect()
 }
 
 /// The last lines, as they fit into a sentence.

@@ -16,6 +16,7 @@ use lockkeeper_core::{
     fleet::missed::Rules,
     packages::choice::Origins,
     reboot::{reboot_kind::Fast, stale::Mode},
+    text::{self, Precision},
     window::Monthly,
 };
 use proptest::prelude::*;
@@ -346,9 +347,9 @@ fn durations_are_read_and_written_alike() {
     for (text, millis, shown) in rows {
         let parsed = duration::parse(text).unwrap();
         assert_eq!(parsed, Duration::from_millis(millis), "{text}");
-        assert_eq!(duration::format(parsed), shown);
+        assert_eq!(text::duration(parsed, Precision::Exact), shown);
     }
-    assert_eq!(duration::rough(Duration::from_secs(93_784)), "1d 2h");
+    assert_eq!(text::duration(Duration::from_secs(93_784), Precision::TwoUnits), "1d 2h");
     for bad in [
         "",
         " ",
@@ -374,13 +375,13 @@ proptest! {
     #[test]
     fn what_is_written_is_read_back(millis in any::<u64>()) {
         let duration = Duration::from_millis(millis);
-        prop_assert_eq!(duration::parse(&duration::format(duration)), Ok(duration));
+        prop_assert_eq!(duration::parse(&text::duration(duration, Precision::Exact)), Ok(duration));
     }
 
     #[test]
     fn no_text_makes_the_duration_parser_panic(text in "[0-9dhms -é]{0,24}|\\PC{0,12}") {
         if let Ok(duration) = duration::parse(&text) {
-            prop_assert_eq!(duration::parse(&duration::format(duration)), Ok(duration));
+            prop_assert_eq!(duration::parse(&text::duration(duration, Precision::Exact)), Ok(duration));
         }
     }
 }

@@ -7,6 +7,7 @@ use quick_xml::{
 use semver::Version;
 
 use super::PROTOCOL;
+use crate::text::{Replacement, head};
 
 /// Elements within each other, at most: the protocol has seven.
 const DEEPEST: usize = 16;
@@ -251,8 +252,7 @@ fn shown(text: &str) -> String {
 
 /// An error that may quote the server.
 fn plain(error: &dyn std::fmt::Display) -> String {
-    let plain = |letter: char| if letter.is_control() { ' ' } else { letter };
-    error.to_string().chars().take(200).map(plain).collect()
+    head(&error.to_string(), Replacement::Space, 200)
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use self::{
     lane::{Lane, NEVER},
     waiters::{Waiter, waiters},
 };
-use super::{overview::Fleet, text};
+use super::overview::Fleet;
+use crate::text;
 
 /// What every forecast says about itself.
 pub(crate) const RESTS_ON: &str = "This forecast rests on what is staged now, each machine's windows, freezes and spread, \
@@ -80,11 +81,7 @@ impl Outage {
     /// `7 min (as before)`.
     #[must_use]
     pub fn length(&self) -> String {
-        format!(
-            "{} ({})",
-            text::span(self.to.as_second() - self.from.as_second()),
-            self.basis.words()
-        )
+        format!("{} ({})", text::elapsed(self.from, self.to), self.basis.words())
     }
 }
 

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
 
 use super::message::Message;
-use crate::fleet::{
-    attention::{DAY, troubles},
-    forecast::forecast,
-    overview::Fleet,
+use crate::{
+    fleet::{
+        attention::{DAY, troubles},
+        forecast::forecast,
+        overview::Fleet,
+    },
     text,
 };
 

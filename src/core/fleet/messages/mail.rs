@@ -3,7 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 use super::message::Message;
-use crate::fleet::text;
+use crate::text;
 
 /// Whether `text` may stand in a `To` or `From` header: `root`, `ops@example.com`, `Ops <ops@example.com>`.
 #[must_use]

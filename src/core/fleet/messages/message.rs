@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::text;
+use crate::text;
 
 /// A message has at most this many lines.
 const LINES: usize = 50;

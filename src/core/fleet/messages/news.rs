@@ -14,9 +14,9 @@ use crate::{
     fleet::{
         attention::{Kind, Trouble, troubles},
         overview::Fleet,
-        text,
     },
     lock::semaphore::Halt,
+    text,
 };
 
 /// What has been reported and is not over.

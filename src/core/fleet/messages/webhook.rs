@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::message::Message;
-use crate::fleet::text::cut;
+use crate::text::cut;
 
 /// For programs.
 pub const JSON: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",

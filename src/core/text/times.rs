@@ -1,0 +1,118 @@
+//! Instants as text.
+
+use jiff::{Timestamp, tz::TimeZone};
+
+/// The length of `2026-11-23T10:00:00`.
+const LENGTH: usize = 19;
+
+/// How an instant is shown to people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeStyle {
+    /// `2026-12-24 02:10:00 CET`.
+    Full,
+    /// `Thu 2026-12-24 02:10 CET`, with seconds unless they are zero.
+    Calendar,
+    /// `Thu 24 Dec 02:10`.
+    Date,
+    /// `Thu 02:10`.
+    Weekday,
+}
+
+/// `at` in `zone`.
+#[must_use]
+pub fn time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
+    let local = at.to_zoned_datetime(zone.clone());
+    let format = match style {
+        TimeStyle::Full => "%Y-%m-%d %H:%M:%S %Z",
+        TimeStyle::Calendar if local.second() == 0 => "%a %Y-%m-%d %H:%M %Z",
+        TimeStyle::Calendar => "%a %Y-%m-%d %H:%M:%S %Z",
+        TimeStyle::Date => "%a %d %b %H:%M",
+        TimeStyle::Weekday => "%a %H:%M",
+    };
+    local.strftime(format).to_string()
+}
+
+/// RFC 3339 in UTC, in whole seconds.
+#[must_use]
+pub fn utc(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+/// `text` with each UTC timestamp in `zone`, as [`TimeStyle::Full`].
+///
+/// Verdicts, halts and messages reach their reader as finished sentences in UTC: over D-Bus, through the lock
+/// store or from stored state, also from older agents. Those formats are fixed and do not carry the instants
+/// separately, so they can only be found by scanning. Code that has a [`Timestamp`] and a zone calls [`time`].
+#[must_use]
+pub fn localize(text: &str, zone: &TimeZone) -> String {
+    let mut shown = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(digit) = rest.find(|letter: char| letter.is_ascii_digit()) {
+        let (before, from) = rest.split_at(digit);
+        shown.push_str(before);
+        let length = if let Some((at, length)) = instant(from) {
+            shown.push_str(&time(at, zone, TimeStyle::Full));
+            length
+        } else {
+            let word = from.find(|letter: char| !letter.is_ascii_alphanumeric());
+            let length = word.unwrap_or(from.len());
+            shown.push_str(&from[..length]);
+            length
+        };
+        rest = &from[length..];
+    }
+    shown + rest
+}
+
+/// The instant in UTC that `text` begins with, and its length.
+fn instant(text: &str) -> Option<(Timestamp, usize)> {
+    let whole = text.get(..LENGTH)?;
+    let like = |(letter, form): (u8, u8)| match form {
+        b'0' => letter.is_ascii_digit(),
+        b'T' => letter == b'T' || letter == b' ',
+        form => letter == form,
+    };
+    if !whole.bytes().zip(*b"0000-00-00T00:00:00").all(like) {
+        return None;
+    }
+    let fraction = text[LENGTH..].bytes().take_while(|byte| *byte == b'.' || byte.is_ascii_digit());
+    let length = LENGTH + fraction.count() + 1;
+    let said = text.get(..length).filter(|said| said.ends_with('Z'))?;
+    Some((said.parse().ok()?, length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_style_shows_the_time_of_the_zone() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        for (at, style, shown) in [
+            ("2026-12-23T23:10:00Z", TimeStyle::Full, "2026-12-24 00:10:00 CET"),
+            ("2026-12-23T23:10:00Z", TimeStyle::Calendar, "Thu 2026-12-24 00:10 CET"),
+            ("2026-12-23T23:10:05Z", TimeStyle::Calendar, "Thu 2026-12-24 00:10:05 CET"),
+            ("2026-12-23T23:10:05Z", TimeStyle::Date, "Thu 24 Dec 00:10"),
+            ("2026-12-23T23:10:05Z", TimeStyle::Weekday, "Thu 00:10"),
+        ] {
+            assert_eq!(time(at.parse().unwrap(), &berlin, style), shown);
+        }
+    }
+
+    #[test]
+    fn instants_are_shown_in_the_zone_without_fractions_and_all_else_stays() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        for (text, shown) in [
+            ("the next opens at 2026-12-24T01:00:00Z", "the next opens at 2026-12-24 02:00:00 CET"),
+            ("until 2026-07-24T09:22:54.844767633Z or", "until 2026-07-24 11:22:54 CEST or"),
+            ("2026-11-23 10:00:00Z  locked", "2026-11-23 11:00:00 CET  locked"),
+            ("2026-11-23T10:00:00Z2026-11-23", "2026-11-23 11:00:00 CET2026-11-23"),
+            ("kernel 6.1.0-42, 2026-13-45T99:00:00Z", "kernel 6.1.0-42, 2026-13-45T99:00:00Z"),
+            ("in local time: 2026-11-23T10:00:00", "in local time: 2026-11-23T10:00:00"),
+            ("für 1 ü", "für 1 ü"),
+            ("", ""),
+        ] {
+            assert_eq!(localize(text, &berlin), shown);
+        }
+    }
+}
