@@ -23,7 +23,7 @@ pub(super) fn cycle(state: &State) -> Cycle {
     let (cause, failing): (Option<Cause>, Option<String>) = failure.unzip();
     let of = |job: &Job| (job.plan.clone(), job.reason.clone(), job.always_reboot || job.at_boot);
     let (plan, reason, reboots) = state.phase.job().map(of).unwrap_or_default();
-    let rollback = state.phase.job().is_some_and(|job| job.rollback);
+    let rollback = state.phase.job().is_some_and(Job::is_rollback);
     Cycle { phase: state.phase.word().to_owned(), plan, rollback, reason, reboots, cause, failing }
 }
 

@@ -118,7 +118,6 @@ pub fn job(plan: Option<PlanId>) -> Job {
         always_reboot: false,
         now: false,
         at_boot: false,
-        image: false,
         ..Job::default()
     }
 }

@@ -13,7 +13,7 @@ use lockkeeper_core::{
         event::Outcome,
         gate,
         hook::Point,
-        state::Job,
+        state::{Job, Purpose},
     },
     error::chain,
     lock::quorum::Aside,
@@ -131,13 +131,13 @@ async fn find_blockers(
 /// Whether the executor would refuse a plan, its rollback, or else a reboot: better known before the node is drained for it.
 async fn refusal(context: &Context, job: &Job) -> Blocker {
     let kind = match job {
-        Job { rollback: true, .. } => Kind::Rollback,
+        Job { purpose: Purpose::Rollback, .. } => Kind::Rollback,
         Job { plan: Some(_), .. } => Kind::Plan,
         Job { .. } => Kind::Trial,
     };
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let said = async {
-        if job.rollback {
+        if job.is_rollback() {
             return Ok(rollback::refusal(&rollback::preview(&context.bus).await?, plan));
         }
         let executor = context.executor().await?;

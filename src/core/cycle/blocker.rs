@@ -153,7 +153,7 @@ pub fn clear(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
         // It matters only for the window.
         Kind::Clock => !job.now,
         // These forbid a reboot, and the command may be their cure.
-        Kind::PackagesBroken | Kind::PackagesChanged if job.command.is_some() => false,
+        Kind::PackagesBroken | Kind::PackagesChanged if job.caller().is_some() => false,
         Kind::PackagesBroken => job.plan.is_none() || job.at_boot,
         Kind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
         _ => true,
@@ -177,7 +177,6 @@ mod tests {
             always_reboot: true,
             now,
             at_boot: false,
-            image: false,
             ..Job::default()
         };
         let yes = || Evidence::Yes { reasons: vec!["anna is logged in".into()] };

@@ -10,7 +10,7 @@ use super::{
     gate,
     policy::Policy,
     reason,
-    state::{HoldOff, Job, Phase, State, SupplyTask, Task},
+    state::{HoldOff, Job, Phase, Purpose, State, SupplyTask, Task},
     verdict::{Concern, Verdict, Word},
 };
 use crate::{
@@ -120,7 +120,7 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
                 what(job)
             ),
         ),
-        Phase::Applying { job, .. } if job.image => {
+        Phase::Applying { job, .. } if job.is_image() => {
             doing(Word::Applying, format!("seeing whether the machine runs {}", what(job)))
         }
         Phase::Applying { job, .. } => doing(Word::Applying, format!("installing {}", what(job))),
@@ -146,7 +146,7 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Returning { .. } => {
             doing(Word::Returning, "putting the node back into service".to_owned())
         }
-        Phase::Undoing { job, reason, .. } if job.image => {
+        Phase::Undoing { job, reason, .. } if job.is_image() => {
             doing(Word::Undoing, format!("rolling back to the previous system: {reason}"))
         }
         Phase::Undoing { reason, .. } => {
@@ -165,12 +165,12 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
 }
 
 fn failed(job: &Job, reason: &str, halted: bool) -> String {
-    let what = match job {
-        Job { rollback: true, .. } => "the rollback failed",
-        Job { plan: Some(_), .. } => "the update failed",
-        Job { command: Some(_), .. } => "this machine is not healthy after a command",
-        Job { rehearsal: true, .. } => "the rehearsal shows what does not survive a reboot",
-        Job { .. } => "this machine is not healthy after a reboot",
+    let what = match job.purpose {
+        Purpose::Rollback => "the rollback failed",
+        _ if job.plan.is_some() => "the update failed",
+        Purpose::Command(_) => "this machine is not healthy after a command",
+        Purpose::Rehearsal => "the rehearsal shows what does not survive a reboot",
+        Purpose::Update | Purpose::Image => "this machine is not healthy after a reboot",
     };
     let group = if halted { "is halted" } else { "is being halted" };
     format!(
@@ -527,9 +527,9 @@ fn retrying(state: &State) -> Option<Verdict> {
 
 fn what(job: &Job) -> String {
     match &job.plan {
-        Some(_) if job.rollback => format!("the {}", job.reason),
+        Some(_) if job.is_rollback() => format!("the {}", job.reason),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
-        None if job.command.is_some() => format!("a command ({})", job.reason),
+        None if job.caller().is_some() => format!("a command ({})", job.reason),
         None => format!("a reboot ({})", job.reason),
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     policy::Policy,
     rollback::RollbackRequest,
-    state::{Job, State},
+    state::{Job, Purpose, State},
     verdict::{Verdict, Word},
 };
 use crate::{
@@ -17,17 +17,17 @@ use crate::{
 #[must_use]
 pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     if let Some(command) = &state.command {
-        let (reason, command) = (command.reason.clone(), Some(command.caller.clone()));
-        return Some(Job { reason, command, now: true, ..Job::default() });
+        let (purpose, reason) = (Purpose::Command(command.caller.clone()), command.reason.clone());
+        return Some(Job { purpose, reason, now: true, ..Job::default() });
     }
     let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
     if let Some(rollback) = pending_rollback(state).filter(|_| !rehearsal) {
         return Some(Job {
+            purpose: Purpose::Rollback,
             plan: Some(rollback.plan.clone()),
             reason: rollback.reason.clone(),
             always_reboot: state.request.is_some(),
             now: rollback.now || state.request.as_ref().is_some_and(|request| request.now),
-            rollback: true,
             ..Job::default()
         });
     }
@@ -59,14 +59,20 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
         reasons.push("asked by an admin".to_owned());
     }
     let image = plan.is_some_and(|plan| plan.image.is_some());
+    let purpose = if rehearsal {
+        Purpose::Rehearsal
+    } else if image {
+        Purpose::Image
+    } else {
+        Purpose::Update
+    };
     Some(Job {
+        purpose,
         plan: plan.map(|plan| plan.id.clone()),
         reason: reasons.join(", "),
         always_reboot: state.request.is_some(),
         now: state.at_once.is_some() || state.request.as_ref().is_some_and(|request| request.now),
         at_boot: image || (plan.is_some() && policy.at_boot),
-        image,
-        rehearsal,
         ..Job::default()
     })
 }
@@ -81,7 +87,7 @@ pub fn pending_rollback(state: &State) -> Option<&RollbackRequest> {
 #[must_use]
 pub fn cure(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
     wanted(state, policy)
-        .filter(|next| next.plan.is_some() && next.plan != failed.plan && !next.rollback)
+        .filter(|next| next.plan.is_some() && next.plan != failed.plan && !next.is_rollback())
 }
 
 /// Is this machine's lock known to have no halt any more?
@@ -165,7 +171,7 @@ pub fn repairs(state: &State, job: &Job) -> bool {
 /// The verdict that forbids it.
 pub(crate) fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let again = job.at_boot && state.in_vain > 0;
-    if job.always_reboot || job.command.is_some() || (job.plan.is_some() && !again) {
+    if job.always_reboot || job.caller().is_some() || (job.plan.is_some() && !again) {
         return Ok(());
     }
     state.reboots.may_another(&state.boot_id, now, &job.reason)

@@ -9,7 +9,7 @@ use super::{
     effect::Effect,
     gate,
     policy::Policy,
-    state::{Ended, Phase, State, SupplyTask},
+    state::{Ended, Job, Phase, State, SupplyTask},
     step::Step,
     verdict::Verdict,
 };
@@ -209,7 +209,7 @@ pub(crate) fn apply_is_never_cancelled(before: &State, after: &State, answered: 
 
 /// A plan that is denied on this node, or is being rolled back on request, is never ordered again.
 pub(crate) fn denied_is_never_applied(step: &Step, before: &State) -> Check {
-    let rolls_back = step.state.phase.held().is_some_and(|job| job.rollback);
+    let rolls_back = step.state.phase.held().is_some_and(Job::is_rollback);
     for (_, effect) in &step.effects {
         if let Effect::Apply(plan) | Effect::ApplyAtBoot { plan, .. } = effect
             && (rolls_back || before.denied.contains_key(plan))

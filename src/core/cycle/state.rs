@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use super::job::{Accepted, Cause, Ended, Failure, Job, Undone};
+pub use super::job::{Accepted, Cause, Ended, Failure, Halting, Job, Purpose, Undone};
 use super::{
     command::{Caller, Command, Turn},
     effect::EffectId,
@@ -455,7 +455,7 @@ impl State {
     #[must_use]
     pub fn turn(&self, caller: &Caller) -> Turn {
         let waits = self.command.as_ref().is_some_and(|command| command.caller == *caller);
-        let holds = self.phase.held().is_some_and(|job| job.command.as_ref() == Some(caller));
+        let holds = self.phase.held().is_some_and(|job| job.caller() == Some(caller));
         match self.phase {
             Phase::Running { .. } if waits && holds => Turn::Go,
             Phase::Failed { .. } if holds => Turn::Failed,

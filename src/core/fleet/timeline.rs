@@ -38,7 +38,7 @@ impl Timeline {
         let mut next = Self { schema: SCHEMA, ..self.clone() };
         next.known_since.get_or_insert(now);
         // An admin's command says nothing about how long updates take.
-        if let Some(job) = state.phase.held().filter(|job| job.command.is_none()) {
+        if let Some(job) = state.phase.held().filter(|job| job.caller().is_none()) {
             next.running.get_or_insert_with(|| (now, subject(state, job)));
         } else if let Some((began, what)) = next.running.take()
             && let Some(last) = state.last.as_ref().filter(|last| last.ended != Ended::GaveBack)

@@ -135,7 +135,10 @@ fn a_refused_rollback_is_reported_and_not_tried_again() {
     ] {
         let state = answer(&reach(phase), outcome).state;
         assert_eq!((state.phase.word(), &state.refused), (next, &None), "{phase}");
-        assert!(gate::wanted(&state, &quick_policy()).is_none_or(|job| !job.rollback), "{phase}");
+        assert!(
+            gate::wanted(&state, &quick_policy()).is_none_or(|job| !job.is_rollback()),
+            "{phase}"
+        );
         let text = sentences(&state);
         assert!(
             text.contains("rollback-refused") && text.contains("web is at 3"),

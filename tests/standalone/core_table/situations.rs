@@ -7,8 +7,8 @@ use lockkeeper_core::{
         effect::EffectId,
         policy::Policy,
         state::{
-            Cause, Denied, Ended, Failure, HoldOff, Job, Phase, Request, Staged, State, SupplyTask,
-            Task, Undone,
+            Cause, Denied, Ended, Failure, HoldOff, Job, Phase, Purpose, Request, Staged, State,
+            SupplyTask, Task, Undone,
         },
         verdict::{Verdict, Word},
     },
@@ -87,7 +87,7 @@ fn at_boot() -> Job {
 
 /// The plan is a system, which runs.
 fn trial() -> Job {
-    Job { image: true, ..p() }
+    Job { purpose: Purpose::Image, ..p() }
 }
 
 /// It is to be tried.
@@ -309,7 +309,7 @@ fn queue() -> Vec<Situation> {
 
 fn held() -> Vec<Situation> {
     let recording = |job| in_phase(Phase::Recording { job });
-    let job = Job { command: Some(by_hand::me()), now: true, ..reboot_only() };
+    let job = Job { purpose: Purpose::Command(by_hand::me()), now: true, ..reboot_only() };
     let lost = State { task: Task::Due, ..in_phase(Phase::Running { job }) };
     vec![
         row("preflight", in_phase(Phase::Preflight { job: p() })),
@@ -431,7 +431,7 @@ fn systems() -> Vec<Situation> {
         }),
         stay(row("a system failed, not to be rolled back, not halted yet", failed(false))),
         row("leaving a system, deciding", {
-            in_phase(Phase::Deciding { job: Job { image: true, ..undone(true, true) } })
+            in_phase(Phase::Deciding { job: Job { purpose: Purpose::Image, ..undone(true, true) } })
         }),
     ]
 }

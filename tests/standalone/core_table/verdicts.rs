@@ -311,7 +311,6 @@ fn what_else_an_admin_should_know_is_said_beside_the_verdict() {
                 always_reboot: false,
                 now: false,
                 at_boot: false,
-                image: false,
                 ..Job::default()
             },
             ended: lockkeeper_core::cycle::state::Ended::Done,

@@ -78,7 +78,7 @@ fn supply(old: &State, new: &State) -> Option<News> {
 
 fn cycle(old: &Phase, new: &Phase) -> Option<News> {
     let of_plan =
-        |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some() && !job.rollback);
+        |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some() && !job.is_rollback());
     if old.word() == new.word() || !of_plan(old) {
         return None;
     }
@@ -165,7 +165,6 @@ mod tests {
             always_reboot: false,
             now: false,
             at_boot: false,
-            image: false,
             ..Job::default()
         }
     }

@@ -9,7 +9,7 @@ use crate::{
         gate,
         invariants::{MAX_APPLY_ORDERS, MAX_UNDO_ORDERS},
         reason,
-        state::{Cause, Denied, Ended, Job, LastCycle, Refused, Undone},
+        state::{Cause, Denied, Ended, Halting, Job, LastCycle, Purpose, Refused, Undone},
     },
     packages::choice::{Code, Objection},
     workloads::health::Evidence,
@@ -123,8 +123,8 @@ impl Machine<'_> {
 
     fn recorded(&mut self, job: Job, outcome: Outcome) {
         match outcome {
-            Outcome::Recorded if job.command.is_some() => self.go(Phase::Running { job }),
-            Outcome::Recorded if job.rollback => self.begin_rollback(job),
+            Outcome::Recorded if job.caller().is_some() => self.go(Phase::Running { job }),
+            Outcome::Recorded if job.is_rollback() => self.begin_rollback(job),
             Outcome::Recorded if job.at_boot => self.boot_to_apply(job),
             Outcome::Recorded if job.plan.is_some() => self.go(Phase::Applying { job, orders: 0 }),
             Outcome::Recorded => self.go(Phase::Deciding { job }),
@@ -138,7 +138,7 @@ impl Machine<'_> {
         match often.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
             Ok(()) => {
                 let boot = self.state.boot_id.clone();
-                let reason = if job.image {
+                let reason = if job.is_image() {
                     "another system to be tried"
                 } else {
                     "updates to be installed while it boots"
@@ -162,7 +162,8 @@ impl Machine<'_> {
         self.refused(&job, &reason);
         self.forget_stage();
         self.hold_off_after_vain(Verdict::new(Word::ApplyRefused, reason));
-        self.go(Phase::Restoring { job: Job { plan: None, at_boot: false, image: false, ..job } });
+        let job = Job { purpose: Purpose::Update, plan: None, at_boot: false, ..job };
+        self.go(Phase::Restoring { job });
     }
 
     /// What else a cycle is for must not wait for a plan that would be refused. What refuses it often does so until
@@ -183,7 +184,7 @@ impl Machine<'_> {
 
     /// Remembers that an update waits, since when and why: its stage may go, and with it what is wanted.
     fn refused(&mut self, job: &Job, why: &str) {
-        let Some(plan) = job.plan.as_ref().filter(|_| !job.rollback) else { return };
+        let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) else { return };
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
@@ -253,7 +254,7 @@ impl Machine<'_> {
     /// The rollback of a failed plan, unless there is none or it was tried. A system that is not
     /// confirmed is left in any case.
     pub(super) fn can_undo(&self, job: &Job, cause: Cause) -> bool {
-        (self.policy.roll_back || job.image)
+        (self.policy.roll_back || job.is_image())
             && job.plan.is_some()
             && job.undone.is_none()
             && cause != Cause::Reboot
@@ -270,7 +271,7 @@ impl Machine<'_> {
                 }
             }
             // Only the first order proves that the machine is unchanged, and has not rebooted.
-            Outcome::UndoImpossible(why) if job.rollback && orders <= 1 => {
+            Outcome::UndoImpossible(why) if job.is_rollback() && orders <= 1 => {
                 self.refuse_rollback(&job, why);
                 self.go(Phase::Returning { job, ended: Ended::GaveBack });
             }
@@ -294,12 +295,12 @@ impl Machine<'_> {
         let Phase::Undoing { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
             return None;
         };
-        if job.rollback {
+        if job.is_rollback() {
             self.state.rollback = None;
         }
         // The reboot that was asked for may have been made already.
         job.always_reboot &= self.state.request.is_some();
-        let halted = halted && (complete || !job.alone);
+        let halted = halted && (complete || job.halting == Halting::Always);
         job.undone = Some(Undone { cause, reason: reason.clone(), complete, halted });
         Some((job, cause, reason, halted))
     }
@@ -353,7 +354,9 @@ impl Machine<'_> {
                     at: self.now.wall,
                     plan: job.plan.clone(),
                     accepted: job.accepted.clone(),
-                    rehearsal: job.rehearsal && job.accepted.is_none() && ended == Ended::Done,
+                    rehearsal: job.purpose == Purpose::Rehearsal
+                        && job.accepted.is_none()
+                        && ended == Ended::Done,
                 });
                 self.go(Phase::Steady);
             }
@@ -372,7 +375,7 @@ impl Machine<'_> {
             // The refusal was about an earlier update.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
-        if job.alone && !job.rollback {
+        if job.halting == Halting::IfRollbackFails && !job.is_rollback() {
             // The rest of it is there to be installed.
             self.forget_stage();
         }
@@ -425,7 +428,7 @@ impl Machine<'_> {
             None => (reason, false),
             Some(undone) => {
                 // Stored in the job, so that the halt is still due after a reboot.
-                undone.halted &= !job.alone;
+                undone.halted &= job.halting == Halting::Always;
                 (
                     reason::followed_by(&undone.reason, "rolled back, and then", &reason),
                     undone.halted,
@@ -433,13 +436,13 @@ impl Machine<'_> {
             }
         };
         self.deny(&job, &reason);
-        job.alone = false;
+        job.halting = Halting::Always;
         self.go(Phase::Failed { job, cause, reason, halted, healthy_since: None });
     }
 
     pub(super) fn deny(&mut self, job: &Job, reason: &str) {
         // After a requested rollback, the executor denies the versions.
-        if let Some(plan) = job.plan.as_ref().filter(|_| !job.rollback) {
+        if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
             self.state.refused = None;
             let denied = Denied { reason: reason::limit(reason), at: self.now.wall };
             self.state.denied.insert(plan.clone(), denied);

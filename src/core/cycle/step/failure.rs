@@ -5,7 +5,7 @@ use super::{Machine, failed};
 use crate::{
     cycle::{
         gate, reason,
-        state::{Accepted, Cause, Failure, Job, Phase},
+        state::{Accepted, Cause, Failure, Halting, Job, Phase},
     },
     workloads::health::HealthReport,
 };
@@ -53,7 +53,7 @@ impl Machine<'_> {
     /// whole set is undone first, as it was to be installed as one.
     pub(super) fn undo_alone(&mut self, job: Job, reason: String) {
         self.deny(&job, &reason);
-        let job = Job { at_boot: false, cures: None, alone: true, ..job };
+        let job = Job { at_boot: false, cures: None, halting: Halting::IfRollbackFails, ..job };
         self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
     }
 

@@ -4,7 +4,7 @@ use super::Machine;
 use crate::{
     cycle::{
         rollback::RollbackRequest,
-        state::{Cause, Job, Phase},
+        state::{Cause, Halting, Job, Phase},
     },
     window::Opening,
 };
@@ -46,7 +46,7 @@ impl Machine<'_> {
         self.state.staged = None;
         self.state.refused = None;
         self.state.supply.requested = true;
-        let (reason, job) = (job.reason.clone(), Job { alone: true, ..job });
+        let (reason, job) = (job.reason.clone(), Job { halting: Halting::IfRollbackFails, ..job });
         self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
     }
 
