@@ -2,14 +2,13 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use lockkeeper_core::error::chain;
 use lockkeeper_logging as logging;
-use lockkeeper_rebootctl::{self as cli, Args};
+use lockkeeper_rebootctl as cli;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = cli::parse_args();
     if args.command.is_a_service()
         && let Err(error) = logging::init()
     {

@@ -9,6 +9,7 @@ pub mod config;
 pub mod error;
 mod fleet;
 mod fleet_args;
+mod help;
 mod image_slots;
 pub mod migrate;
 pub mod neighbours;
@@ -22,6 +23,7 @@ pub mod windows;
 
 pub use args::Args;
 pub use error::CliError;
+pub use help::parse_args;
 pub use output::for_people;
 
 /// Runs one command and returns the exit code (see [`error`] for the codes of failures).

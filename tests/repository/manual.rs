@@ -120,9 +120,15 @@ fn each_command_has_its_page() {
 
 #[test]
 fn the_shells_complete_what_the_program_takes() {
+    // clap_complete would offer hidden commands, too.
+    let all = Args::command();
+    let visible = clap::Command::new("rebootctl")
+        .version(env!("CARGO_PKG_VERSION"))
+        .propagate_version(true)
+        .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()));
     for (shell, place) in COMPLETIONS {
         let mut script = Vec::new();
-        generate(shell, &mut rebootctl(), "rebootctl", &mut script);
+        generate(shell, &mut visible.clone(), "rebootctl", &mut script);
         is_current(&tree().join("units").join(place), &script);
     }
 }

@@ -70,7 +70,7 @@ def commands(node: Node, command: str) -> Iterator[str]:
     for short, flag, value in re.findall(r"^  (?:(-\w), |    )(--[\w-]+)( <)?", text, re.MULTILINE):
         if flag not in ("--help", "--version"):
             yield from (f"command {command} {name}{' VALUE' if value else ''}" for name in (short, flag) if name)
-    listed = text.partition("Commands:\n")[2].partition("\n\n")[0]
+    listed = "\n".join(re.findall(r"^(?:Commands|\w+ commands):\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL))
     for name in re.findall(r"^  ([a-z][\w-]*)", listed, re.MULTILINE):
         if name != "help":
             yield from commands(node, f"{command} {name}")

@@ -1,0 +1,66 @@
+//! `rebootctl --help`, grouped by task. clap has no headings for subcommands, so each group is rendered separately.
+
+use std::fmt::Write as _;
+
+use clap::{Command, CommandFactory as _, Parser as _};
+
+use crate::args::Args;
+
+/// Each visible command under its heading, the everyday ones first.
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Everyday commands", &["status", "explain", "check", "plan", "apply", "reboot", "cancel"]),
+    ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
+    ("Fleet commands", &["nodes", "forecast", "queue", "history", "halt", "resume"]),
+    ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave"]),
+    ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),
+    ("Setup commands", &["config", "windows", "hooks", "notify", "migrate"]),
+    ("Other commands", &["balancer", "channel", "slots", "help"]),
+];
+
+/// The program's arguments. Prints help or a usage error and exits, where that is what they ask for.
+#[must_use]
+pub fn parse_args() -> Args {
+    // Only a run that ends with a message pays for rendering the groups.
+    Args::try_parse()
+        .unwrap_or_else(|error| grouped().try_get_matches().err().unwrap_or(error).exit())
+}
+
+fn grouped() -> Command {
+    let mut all = Args::command();
+    all.build();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    for (heading, names) in GROUPS {
+        let commands = names.iter().filter_map(|name| all.find_subcommand(name)).enumerate();
+        let mut group = Command::new("group")
+            .subcommands(commands.map(|(place, command)| command.clone().display_order(place)))
+            .subcommand_help_heading(heading)
+            .disable_help_flag(true)
+            .disable_help_subcommand(true)
+            .help_template("{all-args}");
+        let _ = writeln!(template, "{}", group.render_help().ansi());
+    }
+    let header = all.get_styles().get_header();
+    let _ = write!(template, "{header}Options:{header:#}\n{{options}}");
+    Args::command().help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_lists_each_visible_command_once_in_its_group() {
+        let mut command = grouped();
+        let help = command.render_help().to_string();
+        let entries = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let mut listed: Vec<&str> =
+            entries.filter(|word| word.starts_with(char::is_alphabetic)).collect();
+        assert_eq!(listed, GROUPS.map(|(_, names)| names).concat(), "{help}");
+
+        let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
+        visible.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, visible, "add the command to GROUPS");
+    }
+}
