@@ -1,4 +1,5 @@
-//! Which file uses which. A name that is re-exported counts for the file that defines it.
+//! Which file uses which. A name counts for the file that its path names, also if that file only re-exports it.
+//! The exception is a name that a file takes from a parent module: that counts for the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
         let paths = path.captures_iter(&body);
         paths
             .filter(|found| found.get(1).is_none_or(|dots| dots.as_str() == ".."))
-            .filter_map(|found| tree.home(file, &words(&found[2])))
+            .filter_map(|found| tree.home(file, file, &words(&found[2])))
             .filter(|home| home != file)
             .collect()
     };
@@ -63,18 +64,18 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    /// The file that defines the item which `path` names in `file`. `None` for a module.
-    fn home(&self, file: &[String], path: &[String]) -> Option<Name> {
+    /// The file from which `user` takes the item that `path` names in `file`. `None` for a module.
+    fn home(&self, user: &[String], file: &[String], path: &[String]) -> Option<Name> {
         let (first, rest) = path.split_first()?;
         let child = [file, &path[..1]].concat();
         let import = self.imported.get(&(file.to_vec(), first.clone()));
         match first.as_str() {
-            "crate" => self.home(&file[..1], rest),
-            "super" => self.home(file.split_last()?.1, rest),
-            "self" => self.home(file, rest),
-            _ if self.files.contains_key(&child) => self.home(&child, rest),
-            _ => match import.filter(|target| target[0] != *first) {
-                Some(target) => self.home(file, &[target, rest].concat()),
+            "crate" => self.home(user, &file[..1], rest),
+            "super" => self.home(user, file.split_last()?.1, rest),
+            "self" => self.home(user, file, rest),
+            _ if self.files.contains_key(&child) => self.home(user, &child, rest),
+            _ => match import.filter(|target| target[0] != *first && user.starts_with(file)) {
+                Some(target) => self.home(user, file, &[target, rest].concat()),
                 None => Some(file.to_vec()),
             },
         }
@@ -124,4 +125,16 @@ fn a_circle_is_found_however_it_is_spelled() {
     ] {
         assert_eq!(circle_with(back).unwrap(), ["a::one", "a::two", "a::one"], "{back}");
     }
+}
+
+#[test]
+fn a_circle_through_a_re_export_is_found() {
+    let files = [
+        ("a", ""),
+        ("a::one", "pub use super::three::Three;\nfn f(_: super::two::Two) {}"),
+        ("a::two", "pub struct Two(super::one::Three);"),
+        ("a::three", "pub struct Three;"),
+    ];
+    let graph = graph(&files.map(|(name, code)| (words(name), code.to_owned())).into());
+    assert_eq!(circle(graph).unwrap(), ["a::one", "a::two", "a::one"]);
 }
