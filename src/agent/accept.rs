@@ -40,7 +40,7 @@ pub async fn decide(
     if !request.names.is_empty() {
         let mut names = Vec::new();
         for typed in &request.names {
-            names.extend(meant(&missing, typed)?);
+            names.extend(meant(&missing, typed).map_err(|error| error.to_string())?);
         }
         executor.excuse(names.clone()).await.map_err(|error| chain(&error))?;
         accepted = names.into_iter().map(str::to_owned).collect();

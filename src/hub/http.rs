@@ -100,7 +100,7 @@ async fn records(
     let body = body(patience, rest).await?;
     Ok(match head.uri.path() {
         NODE => handler.node(&body).await,
-        FLEET => handler.fleet(secrets.knows_clients()).await,
+        FLEET => handler.fleet(secrets).await,
         _ => handler.messages().await,
     })
 }

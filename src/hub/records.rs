@@ -14,6 +14,7 @@ use lockkeeper_notify as notify;
 use super::{
     answer::Answer,
     handler::{Handler, failed},
+    secrets::Secrets,
 };
 
 impl Handler {
@@ -53,8 +54,8 @@ impl Handler {
     }
 
     /// The fleet. It says which machines lack which updates, so only clients that have proved themselves get it.
-    pub(super) async fn fleet(&self, proved: bool) -> Answer {
-        if !proved {
+    pub(super) async fn fleet(&self, secrets: &Secrets) -> Answer {
+        if !secrets.knows_clients() {
             let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
             return Answer::problem(StatusCode::FORBIDDEN, "not_for_clients", why);
         }

@@ -406,7 +406,7 @@ impl SlotStore {
     /// Why that cannot be determined.
     pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, String> {
         match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.carries_member(),
+            Some(cluster) => cluster.carries_member().map_err(|error| error.to_string()),
             None => Ok(false),
         }
     }
@@ -430,7 +430,7 @@ impl SlotStore {
     /// What is not well, or why that cannot be determined.
     pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), String> {
         match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.all_well(),
+            Some(cluster) => cluster.all_well().map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }

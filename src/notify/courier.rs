@@ -114,7 +114,7 @@ impl Courier {
             }
             None => self.notify.webhook_format.template().to_owned(),
         };
-        let body = webhook::body(&template, message, topic)?;
+        let body = webhook::body(&template, message, topic).map_err(|error| error.to_string())?;
         let mut request =
             self.client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
         if let Some(file) = &self.notify.webhook_token_file {

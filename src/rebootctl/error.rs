@@ -11,6 +11,7 @@
 //! | 6 | `doctor` found trouble |
 
 use lockkeeper_api::error::reply;
+use lockkeeper_config::ConfigErrors;
 use lockkeeper_core::{error::chain, text::one_line};
 use lockkeeper_lock::StoreError;
 
@@ -38,6 +39,11 @@ pub enum CliError {
 }
 
 impl CliError {
+    /// A failure that ends the command. This is where an error and its causes become the user's message.
+    pub(crate) fn failed(error: &(dyn std::error::Error + 'static)) -> Self {
+        Self::Failed(chain(error))
+    }
+
     /// The same failure, with what else is to be said of it.
     #[must_use]
     pub fn but(self, also: &str) -> Self {
@@ -75,6 +81,12 @@ impl CliError {
             Self::Agent(_) => 4,
             Self::Store(_) => 5,
         }
+    }
+}
+
+impl From<ConfigErrors> for CliError {
+    fn from(errors: ConfigErrors) -> Self {
+        Self::Config(chain(&errors))
     }
 }
 

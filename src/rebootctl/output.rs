@@ -11,6 +11,32 @@ use lockkeeper_core::text::{Replacement, localize, printable, steers_terminal};
 
 use super::error::CliError;
 
+/// The form of a command's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Output {
+    Text,
+    Json,
+}
+
+impl Output {
+    /// The form that `--json`, or its absence, asks for.
+    pub(crate) const fn from_flag(json: bool) -> Self {
+        if json { Self::Json } else { Self::Text }
+    }
+
+    /// Prints `document` as JSON, or as the text that `render` makes of it.
+    pub(crate) fn print<T: serde::Serialize>(
+        self,
+        document: &T,
+        render: impl FnOnce(&T) -> String,
+    ) -> Result<u8, CliError> {
+        match self {
+            Self::Text => print(&render(document)),
+            Self::Json => print_json(document),
+        }
+    }
+}
+
 /// Prints text for people.
 pub(super) fn print(text: &str) -> Result<u8, CliError> {
     write(&for_people(text))

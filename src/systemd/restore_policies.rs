@@ -118,14 +118,9 @@ fn is_comment(line: &str) -> bool {
     line.starts_with(['#', ';'])
 }
 
-fn limit(value: &str) -> Result<Duration, String> {
+fn limit(value: &str) -> Result<Duration, DurationError> {
     // No error repeats what it is about at any length.
-    let parsed = if value.len() > LONGEST_LIMIT {
-        Err(DurationError::TooLong)
-    } else {
-        duration::parse(value)
-    };
-    parsed.map_err(|error| error.to_string())
+    if value.len() > LONGEST_LIMIT { Err(DurationError::TooLong) } else { duration::parse(value) }
 }
 
 #[cfg(test)]

@@ -19,7 +19,11 @@ use lockkeeper_core::{
         release::Release,
     },
     fleet::{
-        messages::{digest::digest, message::Message, webhook},
+        messages::{
+            digest::{IfEmpty, digest},
+            message::Message,
+            webhook,
+        },
         overview::{Fleet, Machine},
     },
     lock::semaphore::is_group_name,
@@ -157,7 +161,7 @@ pub fn fleetlock(data: &[u8]) {
     if let Ok(NodeRequest { id, record: Some(record) }) = serde_json::from_slice(data) {
         // A digest judges the record and makes a forecast of it.
         let fleet = Fleet { machines: [(id, Machine::heard(record))].into(), ..Fleet::default() };
-        let message = digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, true).unwrap();
+        let message = digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, IfEmpty::Send).unwrap();
         assert!(
             !message
                 .lines

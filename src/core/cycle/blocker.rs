@@ -119,25 +119,25 @@ impl Blocker {
         Self { kind, evidence }
     }
 
-    /// Why what is staged would be refused, for certain.
+    /// The executor's reasons, if it would certainly refuse what is staged.
     #[must_use]
-    pub(crate) fn refuses_plan(&self) -> Option<String> {
+    pub(crate) fn refuses_plan(&self) -> Option<&[String]> {
         match (&self.evidence, self.kind) {
-            (Evidence::Yes { reasons }, Kind::Plan) => Some(reasons.join("; ")),
+            (Evidence::Yes { reasons }, Kind::Plan) => Some(reasons),
             _ => None,
         }
     }
 }
 
-/// Why the requested rollback is impossible. While a package manager is running, a refusal proves nothing.
+/// The executor's reasons against the requested rollback. While a package manager is running, a refusal proves nothing.
 #[must_use]
-pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<String> {
+pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<&[String]> {
     let of = |kind| blockers.iter().filter(move |blocker| blocker.kind == kind);
     if of(Kind::PackagesAtWork).any(|blocker| blocker.evidence != Evidence::No) {
         return None;
     }
     of(Kind::Rollback).find_map(|blocker| match &blocker.evidence {
-        Evidence::Yes { reasons } => Some(reasons.join("; ")),
+        Evidence::Yes { reasons } => Some(reasons.as_slice()),
         Evidence::No | Evidence::Unknown { .. } => None,
     })
 }

@@ -160,7 +160,7 @@ fn members(store: &Store, cluster: &Cluster) -> Vec<Finding> {
     let newest = cluster.newest();
     let (quorum, listed) = (cluster.has_quorum(), cluster.unlisted.is_none());
     let of = |member: &Member| {
-        let ailment = member.ailment(newest);
+        let ailment = member.ailment(newest).map(|ailment| ailment.to_string());
         if member.learner {
             return Some(learner(store, member, ailment.as_deref()));
         }
@@ -268,7 +268,7 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
 
 fn alarm(store: &Store, cluster: &Cluster, raised: &Alarm) -> Finding {
     let etcdctl = &store.etcdctl;
-    let said = cluster.alarmed(raised);
+    let said = cluster.alarmed(raised).to_string();
     let disarm = format!("{etcdctl} alarm disarm");
     match raised.word.as_str() {
         "NOSPACE" => trouble(
@@ -439,8 +439,8 @@ fn place(cluster: &Cluster) -> Option<Finding> {
         ]));
     }
     let here: Vec<&Member> = cluster.voters().filter(|member| member.here()).collect();
-    if let Some(text) = cluster.crowded() {
-        return Some(trouble("members-crowded", text).fix([format!(
+    if let Some(fault) = cluster.crowded() {
+        return Some(trouble("members-crowded", fault.to_string()).fix([format!(
             "systemctl status etcd  # on {}: one machine, one member",
             here.first().map_or_else(String::new, |member| whereabouts(member))
         )]));

@@ -87,11 +87,15 @@ pub fn of_machine(record: &NodeRecord) -> String {
 
 /// The metrics of a fleet; `None` when its store cannot be read.
 #[must_use]
-pub fn of_fleet(fleet: Option<&Fleet>, messages_fail: bool) -> String {
+pub fn of_fleet(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
     let mut out = Gauges::default();
     out.flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
     if let Some(fleet) = fleet {
-        out.flag("notify_failing", "Whether messages cannot be delivered.", messages_fail);
+        out.flag(
+            "notify_failing",
+            "Whether messages cannot be delivered.",
+            !message_problems.is_empty(),
+        );
         groups(&mut out, fleet);
         machines(&mut out, fleet);
     }

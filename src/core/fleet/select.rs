@@ -36,14 +36,17 @@ impl Sort {
     ];
 }
 
-impl FromStr for Sort {
-    type Err = String;
+/// A word that names no [`Sort`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("sort by one of: {}", Sort::ALL.map(|(name, _)| name).join(", "))]
+pub struct UnknownSort;
 
-    fn from_str(word: &str) -> Result<Self, String> {
+impl FromStr for Sort {
+    type Err = UnknownSort;
+
+    fn from_str(word: &str) -> Result<Self, UnknownSort> {
         let found = Self::ALL.into_iter().find_map(|(name, sort)| (name == word).then_some(sort));
-        found.ok_or_else(|| {
-            format!("sort by one of: {}", Self::ALL.map(|(name, _)| name).join(", "))
-        })
+        found.ok_or(UnknownSort)
     }
 }
 

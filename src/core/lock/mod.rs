@@ -5,6 +5,7 @@ pub mod halts;
 pub mod history;
 pub mod overdue;
 pub mod quorum;
+mod quorum_error;
 pub mod semaphore;
 pub mod turn;
 pub mod whom;

@@ -3,6 +3,8 @@
 //! The lock lives in etcd, and etcd may live on the machines that the lock lets down. So a machine
 //! with a member goes down only while all voters are well, and counts as back only when they are again.
 
+use super::quorum_error::Fault;
+pub use super::quorum_error::{Ailment, PlaceUnknown, QuorumPause, Unhealthy};
 use crate::workloads::health::Evidence;
 
 /// Entries a voter may be behind the furthest one. etcd keeps this many for slow followers; one that
@@ -153,17 +155,15 @@ impl Member {
 
     /// What is wrong with it, if anything does; `newest` is the furthest log of the cluster.
     #[must_use]
-    pub fn ailment(&self, newest: u64) -> Option<String> {
+    pub fn ailment(&self, newest: u64) -> Option<Ailment> {
         match &self.answer {
-            Err(unheard) if self.name.is_empty() => {
-                Some(format!("it has not started yet: {}", unheard.why))
-            }
-            Err(unheard) => Some(unheard.why.clone()),
-            Ok(status) if status.leader == Leader::None => Some("it sees no leader".to_owned()),
-            Ok(status) if !status.errors.is_empty() => Some(status.errors.join(", ")),
+            Err(unheard) if self.name.is_empty() => Some(Ailment::NotStarted(unheard.why.clone())),
+            Err(unheard) => Some(Ailment::NoAnswer(unheard.why.clone())),
+            Ok(status) if status.leader == Leader::None => Some(Ailment::NoLeader),
+            Ok(status) if !status.errors.is_empty() => Some(Ailment::Errors(status.errors.clone())),
             Ok(status) => {
                 let behind = newest.saturating_sub(status.raft_index.unwrap_or(newest));
-                (behind > LAG).then(|| format!("it is {behind} entries behind"))
+                (behind > LAG).then_some(Ailment::Behind(behind))
             }
         }
     }
@@ -191,7 +191,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Why that cannot be determined.
-    pub fn carries_member(&self) -> Result<bool, String> {
+    pub fn carries_member(&self) -> Result<bool, PlaceUnknown> {
         match self.place_unknown() {
             Some(why) if !self.member_here() => Err(why),
             _ => Ok(self.member_here()),
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// The voters that are not well, each with its ailment.
     #[must_use]
-    pub(crate) fn ill(&self) -> Vec<(&Member, String)> {
+    pub(crate) fn ill(&self) -> Vec<(&Member, Ailment)> {
         let newest = self.newest();
         self.voters().filter_map(|member| Some((member, member.ailment(newest)?))).collect()
     }
@@ -262,8 +262,8 @@ impl Cluster {
     /// lock is durable and the quorum comes back with the machine.
     #[must_use]
     pub fn risk(&self) -> Evidence {
-        if let Err(why) = self.carries_member() {
-            return Evidence::Unknown { why };
+        if let Err(error) = self.carries_member() {
+            return Evidence::Unknown { why: error.to_string() };
         }
         if !self.voters().any(Member::here) {
             return Evidence::No;
@@ -276,24 +276,19 @@ impl Cluster {
                 ),
             };
         }
-        let mut reasons: Vec<String> =
-            self.alarms.iter().map(|alarm| self.alarmed(alarm)).collect();
-        reasons.extend(self.ill().iter().map(|(member, why)| not_well(member, why)));
-        reasons.extend(self.crowded());
+        let faults = self.faults().into_iter().chain(self.crowded());
+        let reasons: Vec<String> = faults.map(|fault| fault.to_string()).collect();
         if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
     }
 
     /// So many voters, but not all of three or more, run on this machine that it can never go down.
     #[must_use]
-    pub(crate) fn crowded(&self) -> Option<String> {
+    pub(crate) fn crowded(&self) -> Option<Fault> {
         let (voters, left) = (self.voters().count(), self.voters().filter(|m| !m.here()).count());
-        (left < self.needed() && left > 0 && voters > 2).then(|| {
-            format!(
-                "{} of etcd's {voters} voting members run on this machine: {left} would be left, \
-                 {} are needed; move one elsewhere",
-                voters - left,
-                self.needed()
-            )
+        (left < self.needed() && left > 0 && voters > 2).then(|| Fault::Crowded {
+            here: voters - left,
+            voters,
+            needed: self.needed(),
         })
     }
 
@@ -301,28 +296,21 @@ impl Cluster {
     /// any other machine this is always so.
     ///
     /// # Errors
-    /// What is not well, in words.
-    pub fn all_well(&self) -> Result<(), String> {
+    /// What is not well.
+    pub fn all_well(&self) -> Result<(), Unhealthy> {
         if !self.member_here() {
             return Ok(());
         }
-        let mut reasons: Vec<String> =
-            self.alarms.iter().map(|alarm| self.alarmed(alarm)).collect();
-        reasons.extend(self.ill().iter().map(|(member, why)| not_well(member, why)));
-        if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
+        let faults = self.faults();
+        if faults.is_empty() { Ok(()) } else { Err(Unhealthy(faults)) }
     }
 
     /// What etcd suffers while this machine is down, when that cannot be helped.
     #[must_use]
-    pub fn pause(&self) -> Option<String> {
+    pub fn pause(&self) -> Option<QuorumPause> {
         let here = self.voters().filter(|member| member.here()).count();
         let voters = self.voters().count();
-        (here > 0 && voters - here < self.needed()).then(|| {
-            format!(
-                "etcd has {voters} voting member(s), {here} of them on this machine: it has no quorum \
-                 while this machine is down, and nobody can take or give back a slot until it is up"
-            )
-        })
+        (here > 0 && voters - here < self.needed()).then_some(QuorumPause { here, voters })
     }
 
     /// Who leads on this machine, and who should lead instead: a voter elsewhere that is well, the
@@ -336,26 +324,26 @@ impl Cluster {
         Some((leader, self.voters().filter(fit).max_by_key(index)?))
     }
 
-    /// One sentence about an alarm.
-    #[must_use]
-    pub fn alarmed(&self, alarm: &Alarm) -> String {
-        let member = self.member(alarm.member);
-        let title = member.map_or_else(|| format!("{:x}", alarm.member), Member::title);
-        format!("etcd member {title} has raised the alarm {}", alarm.word)
+    /// The alarms, and the voters that are not well.
+    fn faults(&self) -> Vec<Fault> {
+        let ill = self.ill().into_iter();
+        let ill = ill.map(|(member, ailment)| Fault::Ill { member: member.title(), ailment });
+        self.alarms.iter().map(|alarm| self.alarmed(alarm)).chain(ill).collect()
     }
 
-    fn place_unknown(&self) -> Option<String> {
+    /// An alarm, with the title of the member that has raised it.
+    pub(crate) fn alarmed(&self, alarm: &Alarm) -> Fault {
+        let member = self.member(alarm.member);
+        let title = member.map_or_else(|| format!("{:x}", alarm.member), Member::title);
+        Fault::Alarm { member: title, alarm: alarm.word.clone() }
+    }
+
+    fn place_unknown(&self) -> Option<PlaceUnknown> {
         self.members.iter().find_map(|member| match &member.place {
-            Place::Unknown(why) => {
-                Some(format!("where etcd member {} runs: {why}", member.title()))
-            }
+            Place::Unknown(why) => Some(PlaceUnknown { member: member.title(), why: why.clone() }),
             Place::Here | Place::Elsewhere => None,
         })
     }
-}
-
-fn not_well(member: &Member, why: &str) -> String {
-    format!("etcd member {} is not well ({why})", member.title())
 }
 
 #[cfg(test)]
@@ -473,7 +461,13 @@ mod tests {
         assert!(said[0].starts_with("2 of etcd's 3 voting members run on this machine: 1 would"));
         assert_eq!(cluster(5, 2).risk(), Evidence::No);
         assert_eq!(cluster(3, 3).risk(), Evidence::No);
-        assert!(cluster(3, 3).pause().unwrap().contains("no quorum while this machine is down"));
+        assert!(
+            cluster(3, 3)
+                .pause()
+                .unwrap()
+                .to_string()
+                .contains("no quorum while this machine is down")
+        );
     }
 
     #[test]
@@ -501,14 +495,20 @@ mod tests {
     fn the_slot_is_given_back_only_when_every_voter_is_well() {
         assert_eq!(cluster(3, 1).all_well(), Ok(()));
         for id in 1..=3 {
-            let said = silent(cluster(3, 1), id).all_well().unwrap_err();
+            let said = silent(cluster(3, 1), id).all_well().unwrap_err().to_string();
             assert_eq!(said, format!("etcd member m{id} is not well (connection refused)"));
         }
     }
 
     #[test]
     fn one_and_two_members_are_warned_of_three_are_not() {
-        assert!(cluster(1, 1).pause().unwrap().starts_with("etcd has 1 voting member(s), 1 of"));
+        assert!(
+            cluster(1, 1)
+                .pause()
+                .unwrap()
+                .to_string()
+                .starts_with("etcd has 1 voting member(s), 1 of")
+        );
         assert!(cluster(2, 1).pause().is_some());
         assert_eq!(cluster(3, 1).pause(), None);
         assert_eq!(learner(cluster(3, 1), 1).pause(), None, "a learner is not missed");

@@ -9,6 +9,14 @@ pub struct Known {
     pub name: String,
 }
 
+/// A word that fits several nodes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{word} may be {}: give the id", list(nodes.iter()))]
+pub struct Ambiguous {
+    word: String,
+    nodes: Vec<Known>,
+}
+
 /// Letters of an id that are taken for its beginning.
 const SHORTEST: usize = 4;
 
@@ -21,7 +29,7 @@ pub fn id(
     word: &str,
     of_machine: Option<String>,
     known: &[Known],
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Ambiguous> {
     let lower = word.to_ascii_lowercase();
     if let Some(node) = known.iter().find(|node| node.id == word || node.id == lower) {
         return Ok(Some(node.id.clone()));
@@ -29,7 +37,7 @@ pub fn id(
     let one = |called: Vec<&Known>| match called.as_slice() {
         [] => Ok(None),
         [node] => Ok(Some(node.id.clone())),
-        several => Err(format!("{word} may be {}: give the id", list(several.iter().copied()))),
+        _ => Err(Ambiguous { word: word.to_owned(), nodes: called.into_iter().cloned().collect() }),
     };
     let mut named: Vec<&Known> = known.iter().filter(|node| node.name == word).collect();
     named.sort();
@@ -67,7 +75,7 @@ mod tests {
         assert_eq!(means("web-3"), Ok(None));
         assert_eq!(means("ce5"), Ok(None), "too short for an id");
         let both = "web-2 may be web-2 (0011223344), web-2 (ce5aaaaaaa): give the id";
-        assert_eq!(means("web-2"), Err(both.to_owned()));
+        assert_eq!(means("web-2").unwrap_err().to_string(), both);
         let machine = id("some-machine-id", Some("0011223344".to_owned()), &known);
         assert_eq!(machine, Ok(Some("0011223344".to_owned())));
     }

@@ -143,8 +143,7 @@ impl Boot {
         if own.removes_itself {
             return (Comes::Lost, "its engine removes it when it stops (--rm)".to_owned());
         }
-        // A shutdown ends most programs by a signal.
-        if by_policy(own.engine, own.policy, true) {
+        if by_policy(own.engine, own.policy) {
             return (Comes::ByItself, format!("restart policy {}", own.policy));
         }
         let always = own.engine == Engine::Podman && own.policy == Policy::Always;

@@ -136,13 +136,13 @@ impl fmt::Display for Policy {
     }
 }
 
-/// Whether an engine starts a container at boot by itself that ended badly, or well, with the shutdown.
+/// Whether an engine starts a container at boot by itself. A shutdown ends most programs by a signal, which
+/// counts as a failure.
 #[must_use]
-pub(crate) fn by_policy(engine: Engine, policy: Policy, ended_badly: bool) -> bool {
+pub(crate) fn by_policy(engine: Engine, policy: Policy) -> bool {
     let starts = match policy {
         Policy::No => false,
-        Policy::OnFailure => ended_badly,
-        Policy::UnlessStopped | Policy::Always => true,
+        Policy::OnFailure | Policy::UnlessStopped | Policy::Always => true,
     };
     // Podman has no daemon: what its boot unit did not start, nobody does.
     engine == Engine::Docker && starts
@@ -252,9 +252,10 @@ mod tests {
 
     #[test]
     fn only_docker_starts_containers_by_itself_and_only_by_policy() {
-        let docker = |policy, ended_badly| by_policy(Engine::Docker, policy, ended_badly);
-        assert!(docker(Policy::Always, false) && docker(Policy::UnlessStopped, false));
-        assert!(docker(Policy::OnFailure, true) && !docker(Policy::OnFailure, false));
-        assert!(!docker(Policy::No, true) && !by_policy(Engine::Podman, Policy::Always, true));
+        let docker = |policy| by_policy(Engine::Docker, policy);
+        assert!(
+            docker(Policy::Always) && docker(Policy::UnlessStopped) && docker(Policy::OnFailure)
+        );
+        assert!(!docker(Policy::No) && !by_policy(Engine::Podman, Policy::Always));
     }
 }

@@ -24,12 +24,27 @@ impl Record {
     }
 }
 
+/// A name that fits nothing that is missing or failing.
+#[derive(Debug, thiserror::Error)]
+#[error("\"{typed}\" is not missing here{}", alternatives(missing))]
+pub struct NotMissing {
+    typed: String,
+    missing: Vec<String>,
+}
+
+fn alternatives(missing: &[String]) -> String {
+    match missing {
+        [] => ", nor is anything else that has a name".to_owned(),
+        all => format!("; missing or failing: {}", all.join(", ")),
+    }
+}
+
 /// The names in `missing` that somebody means who has typed `typed`: the name itself, a service without its
 /// ending, or a container's own name.
 ///
 /// # Errors
-/// A sentence with all that is missing, when nothing is called so.
-pub fn meant<'a>(missing: &'a [String], typed: &str) -> Result<Vec<&'a str>, String> {
+/// When nothing is called so.
+pub fn meant<'a>(missing: &'a [String], typed: &str) -> Result<Vec<&'a str>, NotMissing> {
     let is_meant = |name: &&String| {
         let own = name.split_once(": ").map_or(name.as_str(), |(_, own)| own);
         let container = own.strip_prefix("container ").and_then(|own| own.rsplit_once(" ("));
@@ -43,10 +58,7 @@ pub fn meant<'a>(missing: &'a [String], typed: &str) -> Result<Vec<&'a str>, Str
     if !meant.is_empty() {
         return Ok(meant);
     }
-    Err(match missing {
-        [] => format!("\"{typed}\" is not missing here, nor is anything else that has a name"),
-        all => format!("\"{typed}\" is not missing here; missing or failing: {}", all.join(", ")),
-    })
+    Err(NotMissing { typed: typed.to_owned(), missing: missing.to_vec() })
 }
 
 #[cfg(test)]
@@ -98,8 +110,8 @@ mod tests {
         assert_eq!(meant(&missing, "web.timer").unwrap(), ["alice: web.timer"]);
         assert_eq!(meant(&missing, "10-disk.sh").unwrap(), ["check 10-disk.sh"]);
         assert_eq!(meant(&missing, "container web (docker)").unwrap().len(), 1);
-        let refused = meant(&missing, "we").unwrap_err();
+        let refused = meant(&missing, "we").unwrap_err().to_string();
         assert!(refused.contains("missing or failing: web.service, container web"), "{refused}");
-        assert!(meant(&[], "web").unwrap_err().contains("nor is anything else"));
+        assert!(meant(&[], "web").unwrap_err().to_string().contains("nor is anything else"));
     }
 }

@@ -1,6 +1,6 @@
 //! What an admin wants of a workload after a disturbance.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +70,7 @@ impl RestorePolicy {
         subject: &str,
         key: &str,
         value: &str,
-        parsed: Result<Duration, String>,
+        parsed: Result<Duration, impl Display>,
     ) {
         let value = shown(value);
         match parsed {
@@ -147,7 +147,12 @@ mod tests {
         take("2h", Ok(Duration::from_secs(7200)));
         assert_eq!(restore_policy.health_timeout, None);
         assert_eq!(restore_policy.doubts.len(), 2);
-        restore_policy.take_health_timeout("db", "limit", "2m", Ok(Duration::from_secs(120)));
+        restore_policy.take_health_timeout(
+            "db",
+            "limit",
+            "2m",
+            Ok::<_, String>(Duration::from_secs(120)),
+        );
         assert_eq!(restore_policy.health_timeout, Some(Duration::from_secs(120)));
     }
 

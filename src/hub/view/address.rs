@@ -2,10 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::fleet::select::{Selection, Sort};
+use lockkeeper_core::fleet::select::{Selection, Sort, UnknownSort};
 use url::form_urlencoded::{Serializer, parse};
 
 const KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
+
+/// A mistake in a query.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AddressError {
+    #[error(transparent)]
+    Sort(#[from] UnknownSort),
+    #[error("page must be a number from 1")]
+    Page,
+}
 
 /// The query of a request.
 #[derive(Debug)]
@@ -17,7 +26,7 @@ pub(super) struct Address {
 }
 
 impl Address {
-    pub(super) fn parse(query: &str) -> Result<Self, String> {
+    pub(super) fn parse(query: &str) -> Result<Self, AddressError> {
         let pairs = parse(query.as_bytes()).into_owned();
         let pairs: BTreeMap<_, _> = pairs
             .filter(|(key, value)| KEYS.contains(&key.as_str()) && !value.is_empty())
@@ -29,7 +38,7 @@ impl Address {
             .get("page")
             .map_or(Some(1), |number| number.parse().ok())
             .filter(|page| *page > 0);
-        let page = page.ok_or("page must be a number from 1")?;
+        let page = page.ok_or(AddressError::Page)?;
         Ok(Self { selection: Selection { verdict, group, name, sort }, page, pairs })
     }
 

@@ -60,8 +60,8 @@ pub(crate) async fn serve(viewer: &Viewer, secrets: &Secrets, request: Parts) ->
     }
     if path == "/metrics" {
         let seen = viewer.seen().await.ok();
-        let failing = seen.as_ref().is_some_and(|seen| !seen.problems.is_empty());
-        let text = metrics::of_fleet(seen.as_ref().map(|seen| &seen.fleet), failing);
+        let problems = seen.as_ref().map(|seen| seen.problems.as_slice()).unwrap_or_default();
+        let text = metrics::of_fleet(seen.as_ref().map(|seen| &seen.fleet), problems);
         return answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
     }
     let clock = Clock { now: clock::wall(), zone: config::system_zone(Path::new("/")).zone };
@@ -78,9 +78,9 @@ async fn page(viewer: &Viewer, path: &str, query: &str, clock: &Clock) -> Result
     if !["/", "/machine"].contains(&path) {
         return Err(missing("There is no such page."));
     }
-    let address =
-        Address::parse(query).map_err(|why| (StatusCode::BAD_REQUEST, "Bad address", why))?;
-    let seen = viewer.seen().await.map_err(down)?;
+    let address = Address::parse(query)
+        .map_err(|error| (StatusCode::BAD_REQUEST, "Bad address", error.to_string()))?;
+    let seen = viewer.seen().await.map_err(|error| down(error.to_string()))?;
     if path == "/" {
         return Ok(html(StatusCode::OK, &FleetPage::new(&seen, &address, clock)));
     }

@@ -23,7 +23,16 @@ pub(super) struct Seen {
     pub problems: Vec<String>,
 }
 
-type Reading = Result<Arc<Seen>, String>;
+/// Why there is no reading.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Store(Arc<StoreError>),
+    #[error("no answer within {PATIENCE:?}")]
+    Timeout,
+}
+
+type Reading = Result<Arc<Seen>, ReadError>;
 
 /// The read-only side of the store.
 #[derive(Debug)]
@@ -48,8 +57,8 @@ impl Viewer {
         // Never two fleets in memory.
         *last = None;
         let reading = match timeout(PATIENCE, Box::pin(self.read())).await {
-            Ok(read) => read.map(Arc::new).map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+            Ok(read) => read.map(Arc::new).map_err(|error| ReadError::Store(Arc::new(error))),
+            Err(_) => Err(ReadError::Timeout),
         };
         last.insert((Instant::now(), reading)).1.clone()
     }

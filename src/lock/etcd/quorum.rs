@@ -38,7 +38,7 @@ impl EtcdStore {
     /// See [`crate::SlotStore::step_aside`].
     pub(crate) async fn step_aside(&self, own: &[IpAddr]) -> Result<Aside, String> {
         let cluster = self.cluster(own).await?;
-        let warning = cluster.pause();
+        let warning = cluster.pause().map(|pause| pause.to_string());
         let Some((leader, heir)) = cluster.successor() else {
             return Ok(Aside { handed_to: None, warning });
         };

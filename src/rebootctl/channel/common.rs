@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_core::{channel::release::Set, error::chain};
+use lockkeeper_core::channel::release::Set;
 use lockkeeper_packages::{
     apt::set::{InstalledSet, installed_set},
     this_system,
@@ -21,8 +21,8 @@ pub(super) fn open(folder: &Path) -> Result<Publisher, CliError> {
 
 /// What this machine runs, with a warning for what nobody else could install.
 pub(super) async fn this_machine() -> Result<Set, CliError> {
-    let system = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
-    let known = installed_set().await.map_err(|error| CliError::Failed(chain(&error)))?;
+    let system = this_system().await.map_err(|error| CliError::failed(&error))?;
+    let known = installed_set().await.map_err(|error| CliError::failed(&error))?;
     let InstalledSet { known: packages, unknown, variant } = known;
     for package in unknown {
         writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;

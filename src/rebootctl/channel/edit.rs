@@ -3,15 +3,12 @@
 use std::{fs, path::Path};
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    channel::{
-        archive::Archive,
-        edit::{EditError, Pace},
-        listing::{Listing, Offer},
-        release::{Release, Set},
-        rollout::Rollout,
-    },
-    error::chain,
+use lockkeeper_core::channel::{
+    archive::Archive,
+    edit::{EditError, Pace},
+    listing::{Listing, Offer},
+    release::{Release, Set},
+    rollout::Rollout,
 };
 use lockkeeper_packages::this_system;
 use lockkeeper_publish::Publisher;
@@ -22,7 +19,7 @@ use super::{
     args::{AddArgs, PaceArgs, RolloutChange, SetSource, Which},
     common::{open, say, this_machine},
 };
-use crate::error::CliError;
+use crate::{error::CliError, output::Output};
 
 impl PaceArgs {
     fn pace(self, now: Timestamp) -> Pace {
@@ -93,7 +90,7 @@ async fn set_for<'a>(
         }
         (None, [set]) => (set.distribution.clone(), set.codename.clone(), set.arch.clone()),
         (None, []) => {
-            let found = this_system().await.map_err(|error| CliError::Failed(chain(&error)))?;
+            let found = this_system().await.map_err(|error| CliError::failed(&error))?;
             (found.0.id, found.0.codename, found.1)
         }
         (None, _) => {
@@ -247,12 +244,12 @@ fn change_in(
     Ok((publisher, changed))
 }
 
-pub(super) fn show(folder: &Path, json: bool, now: Timestamp) -> Result<u8, CliError> {
+pub(super) fn show(folder: &Path, output: Output, now: Timestamp) -> Result<u8, CliError> {
     let publisher = open(folder)?;
     let names = publisher.names();
     let listings =
         names.iter().map(|name| publisher.listing(name)).collect::<Result<Vec<_>, _>>()?;
-    if json {
+    if output == Output::Json {
         let text = serde_json::to_string_pretty(&json!({ "channels": listings }));
         return say(&(text.map_err(std::io::Error::from)? + "\n"));
     }

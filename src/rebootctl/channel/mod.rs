@@ -12,7 +12,6 @@ use std::{
 };
 
 use lockkeeper_channel::ChannelError;
-use lockkeeper_core::error::chain;
 use lockkeeper_host::clock;
 use lockkeeper_publish::{Lifetimes, PublishError, Publisher, Turn};
 
@@ -21,6 +20,7 @@ use self::{
     common::{open, say, this_machine},
 };
 use super::error::CliError;
+use crate::output::Output;
 
 /// Who refreshes a channel is told so long before releases are not believed any more.
 const SOON: Duration = Duration::from_secs(45 * 24 * 60 * 60);
@@ -71,7 +71,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
         ChannelCommand::LiftBarrier { release, channel } => {
             edit::lift_barrier(folder, &release, channel.as_deref(), now).await
         }
-        ChannelCommand::Show { json } => edit::show(folder, json, now),
+        ChannelCommand::Show { json } => edit::show(folder, Output::from_flag(json), now),
         ChannelCommand::Refresh => {
             let mut publisher = open(folder)?;
             let until = publisher.refresh(now).await?;
@@ -96,12 +96,12 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
 
 impl From<PublishError> for CliError {
     fn from(error: PublishError) -> Self {
-        Self::Failed(chain(&error))
+        Self::failed(&error)
     }
 }
 
 impl From<ChannelError> for CliError {
     fn from(error: ChannelError) -> Self {
-        Self::Failed(chain(&error))
+        Self::failed(&error)
     }
 }

@@ -5,10 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    digest::{hex, is_sha256},
-    error::chain,
-};
+use lockkeeper_core::digest::{hex, is_sha256};
 use lockkeeper_host::{command::Command, state_file};
 use lockkeeper_publish::bucket::{self, Bucket};
 use serde_json::Value;
@@ -102,7 +99,7 @@ async fn by_rsync(public: &Path, target: &str) -> Result<String, CliError> {
     ];
     for round in rounds {
         let rsync = Command::new("rsync").args(all).args(round).arg("--").arg(&from).arg(&to);
-        rsync.output().await.map_err(|error| CliError::Failed(chain(&error)))?;
+        rsync.output().await.map_err(|error| CliError::failed(&error))?;
     }
     Ok("by rsync".to_owned())
 }

@@ -17,16 +17,16 @@ use lockkeeper_host::clock;
 use super::reach::{self, control_proxy, status_proxy};
 use crate::{
     error::CliError,
-    output::{print, print_json, write},
+    output::{Output, print, write},
     plans, render,
 };
 
-pub async fn explain(json: bool) -> Result<u8, CliError> {
+pub async fn explain(output: Output) -> Result<u8, CliError> {
     let doc = status_proxy().await?.explain().await?.parse()?;
-    if json { print_json(&doc) } else { print(&render::explain(&doc, clock::wall())) }
+    output.print(&doc, |doc| render::explain(doc, clock::wall()))
 }
 
-pub async fn check(json: bool) -> Result<u8, CliError> {
+pub async fn check(output: Output) -> Result<u8, CliError> {
     let control = control_proxy().await?;
     let said = tokio::select! {
         said = control.check() => said?,
@@ -35,20 +35,18 @@ pub async fn check(json: bool) -> Result<u8, CliError> {
     clear_line();
     let doc = said.parse()?;
     let doc = with_details(doc).await;
-    if json {
-        print_json(&doc)?;
-    } else {
-        print(&plans::supply(&doc, clock::wall()))?;
-    }
+    output.print(&doc, |doc| plans::supply(doc, clock::wall()))?;
     match doc.problem {
         None => Ok(0),
         Some(problem) => Err(CliError::Failed(problem.text)),
     }
 }
 
-pub async fn plan(json: bool) -> Result<u8, CliError> {
+pub async fn plan(output: Output) -> Result<u8, CliError> {
     let status = reach::status().await?;
-    if !json && let Some(text) = plans::not_looked(&status) {
+    if output == Output::Text
+        && let Some(text) = plans::not_looked(&status)
+    {
         return print(text);
     }
     let StatusDoc { staged, kept_back, verdict, mut also, .. } = status;
@@ -57,7 +55,7 @@ pub async fn plan(json: bool) -> Result<u8, CliError> {
     let problem = also.iter().find(|verdict| fails(verdict)).cloned();
     let doc = SupplyDoc { staged, kept_back, problem, also, details: None };
     let doc = with_details(doc).await;
-    if json { print_json(&doc) } else { print(&plans::supply(&doc, clock::wall())) }
+    output.print(&doc, |doc| plans::supply(doc, clock::wall()))
 }
 
 /// With what is known of the plan besides, if it can be had: the plan is shown all the same.
@@ -72,23 +70,19 @@ async fn with_details(doc: SupplyDoc) -> SupplyDoc {
 }
 
 /// What is new in the staged packages, or in `package`.
-pub async fn changelogs(package: &str, json: bool) -> Result<u8, CliError> {
+pub async fn changelogs(package: &str, output: Output) -> Result<u8, CliError> {
     let said = control_proxy().await?.changelogs(package).await?;
     let found = said.parse()?;
     if found.is_empty() {
         return Err(CliError::Failed(format!("{package} is not staged")));
     }
-    if json { print_json(&found) } else { print(&plans::changelogs(&found)) }
+    output.print(&found, |found| plans::changelogs(found))
 }
 
 /// What becomes of everything that runs in a reboot.
-pub async fn workloads(json: bool) -> Result<u8, CliError> {
+pub async fn workloads(output: Output) -> Result<u8, CliError> {
     let doc = control_proxy().await?.workloads().await?.parse()?;
-    if json {
-        print_json(&doc)?;
-    } else {
-        print(&render::outlook(&doc))?;
-    }
+    output.print(&doc, render::outlook)?;
     Ok(u8::from(!doc.blocking.is_empty()))
 }
 
@@ -100,8 +94,22 @@ pub async fn apply() -> Result<u8, CliError> {
     )
 }
 
-pub async fn reboot(now: bool) -> Result<u8, CliError> {
-    control_proxy().await?.reboot(now).await?;
+/// When a requested reboot may start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    InWindow,
+    Now,
+}
+
+impl Start {
+    /// What `--now`, or its absence, asks for.
+    pub(super) const fn from_flag(now: bool) -> Self {
+        if now { Self::Now } else { Self::InWindow }
+    }
+}
+
+pub(super) async fn reboot(start: Start) -> Result<u8, CliError> {
+    control_proxy().await?.reboot(start == Start::Now).await?;
     print("asked; `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n")
 }
 
@@ -119,8 +127,8 @@ pub(crate) async fn notes_on_config() -> Result<(), CliError> {
 }
 
 /// Asks for a reboot that installs nothing.
-pub(crate) async fn rehearse(now: bool) -> Result<u8, CliError> {
-    control_proxy().await?.rehearse(now).await?;
+pub(super) async fn rehearse(start: Start) -> Result<u8, CliError> {
+    control_proxy().await?.rehearse(start == Start::Now).await?;
     print(
         "asked; `rebootctl explain` says what it waits for, and after the reboot what did not come back; \
          `rebootctl cancel` takes it back\n",
@@ -128,10 +136,10 @@ pub(crate) async fn rehearse(now: bool) -> Result<u8, CliError> {
 }
 
 /// Takes this machine as it is.
-pub async fn accept(request: AcceptRequest, json: bool) -> Result<u8, CliError> {
+pub async fn accept(request: AcceptRequest, output: Output) -> Result<u8, CliError> {
     let said = control_proxy().await?.accept(Json::new(&request)?).await?;
     let doc = said.parse()?;
-    if json { print_json(&doc) } else { print(&render::accepted(&doc)) }
+    output.print(&doc, render::accepted)
 }
 
 pub(crate) async fn cancel() -> Result<u8, CliError> {
@@ -140,12 +148,9 @@ pub(crate) async fn cancel() -> Result<u8, CliError> {
 }
 
 /// Lets what failed be tried again.
-pub async fn allow(name: &str, json: bool) -> Result<u8, CliError> {
+pub async fn allow(name: &str, output: Output) -> Result<u8, CliError> {
     let lift = control_proxy().await?.allow(name).await?.parse()?;
-    if json {
-        return print_json(&lift);
-    }
-    print(&format!("allowed again: {}\n", lift.words().join(", ")))
+    output.print(&lift, |lift| format!("allowed again: {}\n", lift.words().join(", ")))
 }
 
 /// Shows how far work on this machine has come, until it is interrupted.

@@ -133,6 +133,6 @@ fn complete(resource: &confd::Resource, store: Store, keys: &Keys) -> (Keys, Opt
 
 /// The etcd that this machine's configuration names, whatever its strategy is.
 fn configured(root: &Path) -> Result<Access, CliError> {
-    let loaded = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?;
+    let loaded = config::load(root)?;
     Ok(Access::from(&loaded.settings.etcd))
 }

@@ -35,7 +35,7 @@ use crate::{
     args::Target,
     error::{CliError, TROUBLE},
     neighbours,
-    output::{print, print_json},
+    output::{Output, print, print_json},
     plans::kernel,
     render,
 };
@@ -53,7 +53,7 @@ struct Document<'a> {
 
 /// Examines the lock at `target`, or this machine's, whose configuration is under `root`.
 pub async fn doctor(
-    json: bool,
+    output: Output,
     target: &Target,
     root: &Path,
     apt_config: Option<&Path>,
@@ -73,7 +73,7 @@ pub async fn doctor(
         duplicates::add(&mut findings, &fleet);
     }
     let trouble = in_trouble(&findings);
-    if json {
+    if output == Output::Json {
         print_json(&Document { schema: 1, trouble, findings: &findings })?;
     } else {
         print(&render::doctor(&findings))?;

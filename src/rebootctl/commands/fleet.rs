@@ -21,7 +21,7 @@ use crate::{
     error::CliError,
     fleet,
     fleet_args::{Listing, Until},
-    output::{for_people, json_line, print, print_json, write},
+    output::{Output, for_people, json_line, print, write},
 };
 
 /// Between two looks of `nodes --watch`.
@@ -36,7 +36,7 @@ impl Serialize for Listed<'_> {
     }
 }
 
-pub async fn nodes(json: bool, listing: Listing, target: Target) -> Result<u8, CliError> {
+pub async fn nodes(output: Output, listing: Listing, target: Target) -> Result<u8, CliError> {
     let reach = Reach::of(&target);
     let Listing { verdict, sort, long, watch } = listing;
     let selection = Selection {
@@ -47,18 +47,19 @@ pub async fn nodes(json: bool, listing: Listing, target: Target) -> Result<u8, C
     };
     let show = |seen: &Fleet| -> Result<String, CliError> {
         let machines = selection.of(seen);
-        Ok(match (json, watch) {
-            (true, true) => json_line(&serde_json::to_string(&Listed(&machines))?),
-            (true, false) => json_line(&serde_json::to_string_pretty(&Listed(&machines))?),
-            (false, _) if long => for_people(&fleet::long(&machines, clock::wall())),
-            (false, _) => for_people(&fleet::nodes(&machines)),
+        Ok(match (output, watch) {
+            (Output::Json, true) => json_line(&serde_json::to_string(&Listed(&machines))?),
+            (Output::Json, false) => json_line(&serde_json::to_string_pretty(&Listed(&machines))?),
+            (Output::Text, _) if long => for_people(&fleet::long(&machines, clock::wall())),
+            (Output::Text, _) => for_people(&fleet::nodes(&machines)),
         })
     };
     let mut shown = show(&reach.fleet().await?)?;
     if !watch {
         return write(&shown);
     }
-    let clear = if !json && io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+    let clear =
+        if output == Output::Text && io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     write(&format!("{clear}{shown}"))?;
     loop {
         tokio::time::sleep(WATCH).await;
@@ -77,7 +78,7 @@ pub async fn nodes(json: bool, listing: Listing, target: Target) -> Result<u8, C
     }
 }
 
-pub async fn forecast(until: Until, json: bool, target: Target) -> Result<u8, CliError> {
+pub async fn forecast(until: Until, output: Output, target: Target) -> Result<u8, CliError> {
     let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
     let until = until
         .instant(now, &zone)
@@ -92,7 +93,7 @@ pub async fn forecast(until: Until, json: bool, target: Target) -> Result<u8, Cl
         )));
     }
     let found = forecast::forecast(&seen, target.group.as_deref(), now, until);
-    if json { print_json(&found) } else { print(&fleet::forecast(&found, &zone)) }
+    output.print(&found, |found| fleet::forecast(found, &zone))
 }
 
 pub async fn metrics() -> Result<u8, CliError> {

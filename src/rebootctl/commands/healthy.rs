@@ -22,11 +22,20 @@ enum Proof {
     Failed,
 }
 
+/// The boot whose health is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Boot {
+    /// This one, even if a reboot is requested.
+    Current,
+    /// The one after a requested reboot, if there is a request.
+    Requested,
+}
+
 /// Waits at most for `limit` until it has, or has failed to. An agent that does not answer may yet.
-/// Whoever waits also waits for a reboot that was asked for, unless only `this_boot` is meant.
-pub async fn healthy(limit: Duration, this_boot: bool) -> Result<u8, CliError> {
+/// Without a `limit`, it is always the current boot that counts.
+pub(super) async fn healthy(limit: Duration, boot: Boot) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
-    let with_request = !this_boot && !limit.is_zero();
+    let with_request = boot == Boot::Requested && !limit.is_zero();
     loop {
         let last = Instant::now() >= deadline;
         match reach::status().await {

@@ -6,13 +6,13 @@ use lockkeeper_config::{
     self as config,
     settings::{Hooks, Settings},
 };
-use lockkeeper_core::{cycle::hook::Point, error::chain};
+use lockkeeper_core::cycle::hook::Point;
 use lockkeeper_systemd::scripts::{self, Found};
 use serde::Serialize;
 
 use crate::{
     error::CliError,
-    output::{print, print_json},
+    output::{Output, print, print_json},
     render::table,
 };
 
@@ -40,11 +40,11 @@ struct Document {
 }
 
 /// Lists the hooks below `root`; ends with 1 where one cannot be run.
-pub fn hooks(json: bool, root: &Path) -> Result<u8, CliError> {
-    let settings = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?.settings;
+pub fn hooks(output: Output, root: &Path) -> Result<u8, CliError> {
+    let settings = config::load(root)?.settings;
     let hooks = look(root, &settings.hooks);
     let code = u8::from(hooks.iter().any(|hook| hook.problem.is_some()));
-    if json {
+    if output == Output::Json {
         print_json(&Document { schema: 1, hooks })?;
     } else {
         print(&rendered(&hooks))?;

@@ -37,10 +37,10 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Leaves the lock that is configured below `root`.
 pub async fn leave(root: &Path) -> Result<u8, CliError> {
-    let settings = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?.settings;
+    let settings = config::load(root)?.settings;
     let dir = root.join("var/lib/lockkeeper");
     let used = state_file::read::<LockChoice>(&dir.join(LOCK_FILE), LOCK_SCHEMA);
-    let used = used.map_err(|error| failed(&error))?;
+    let used = used.map_err(|error| CliError::failed(&error))?;
     if used.is_some_and(|used| !used.is_same_lock(&settings.lock_choice())) {
         return Err(CliError::Failed(
             "this machine has a part in another lock than the one that is configured: see what it waits for \
@@ -51,14 +51,14 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
         return print("this machine takes turns with nobody\n");
     }
-    let id = node::id().map_err(|error| failed(&error))?;
+    let id = node::id().map_err(|error| CliError::failed(&error))?;
     // An agent that has something to finish goes on with it; the phase may change until it has ended.
     let state = state_to_leave_in(&dir, &id)?;
     let bus = match zbus::Connection::system().await {
         Ok(bus) if runs(&bus).await => bus,
         Ok(_) | Err(_) => return leave_lock(&settings, &dir, &id).await,
     };
-    let mut signals = Signals::catch().map_err(|error| failed(&error))?;
+    let mut signals = Signals::catch().map_err(|error| CliError::failed(&error))?;
     let stop_and_leave = Box::pin(async {
         // An agent that is started again must not continue a cycle whose slot was released here.
         if is_beginning_cycle(state) {
@@ -106,9 +106,9 @@ async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, Cli
 /// The state of the agent, if it has one; an error if something is half done there.
 fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
     let state = state_file::read::<State>(&dir.join(FILE), SCHEMA);
-    let state = state.map_err(|error| failed(&error))?;
-    let fingerprint = node::fingerprint().map_err(|error| failed(&error))?;
-    let boot = BootId(boot_id().map_err(|error| failed(&error))?);
+    let state = state.map_err(|error| CliError::failed(&error))?;
+    let fingerprint = node::fingerprint().map_err(|error| CliError::failed(&error))?;
+    let boot = BootId(boot_id().map_err(|error| CliError::failed(&error))?);
     // On a clone whose agent has never started, the ticket and the slot in the state are the template's.
     let state =
         state.filter(|state| origin(state, &fingerprint, &boot) != Some(Origin::AnotherMachine));
@@ -122,12 +122,8 @@ fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
     }
 }
 
-fn failed(error: &(dyn std::error::Error + 'static)) -> CliError {
-    CliError::Failed(chain(error))
-}
-
 async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
-    Systemd::new(bus.clone()).stop(AGENT).await.map_err(|error| failed(&error))?;
+    Systemd::new(bus.clone()).stop(AGENT).await.map_err(|error| CliError::failed(&error))?;
     let ended = async {
         while runs(bus).await {
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -8,7 +8,6 @@ use std::{
 
 use lockkeeper_api::agent::LockDoc;
 use lockkeeper_core::{
-    error::chain,
     fleet::overview::{Fleet, Machine},
     lock::{
         change::{AdminOp, Change},
@@ -24,7 +23,7 @@ use crate::{
     args::{Format, StatusArgs, Target},
     brief,
     error::CliError,
-    output::{print, print_json},
+    output::{Output, print, print_json},
     render,
 };
 
@@ -208,7 +207,7 @@ fn unknown(word: &str, locks: &[LockDoc]) -> CliError {
 
 fn find(word: &str, known: &[Known]) -> Result<Option<Known>, CliError> {
     let id = whom::id(word, node::id_of(&word.to_ascii_lowercase()), known)
-        .map_err(|why| CliError::Failed(why).on_one_line())?;
+        .map_err(|error| CliError::failed(&error).on_one_line())?;
     Ok(known.iter().find(|node| Some(&node.id) == id.as_ref()).cloned())
 }
 
@@ -237,22 +236,22 @@ pub async fn set_max(max: u32, target: Target) -> Result<u8, CliError> {
     print(&format!("Old-Max: {}\nMax: {}\n", before.max, after.max))
 }
 
-pub async fn queue(json: bool, target: Target) -> Result<u8, CliError> {
+pub async fn queue(output: Output, target: Target) -> Result<u8, CliError> {
     let locks = Reach::of(&target).locks(target.group.as_deref()).await?;
     if let Some(error) = locks.iter().find_map(|lock| lock.error.as_ref()) {
         return Err(CliError::Store(error.text.clone()));
     }
-    if json {
+    if output == Output::Json {
         let queue = |lock: LockDoc| (lock.group, lock.queue);
         return print_json(&locks.into_iter().map(queue).collect::<BTreeMap<_, _>>());
     }
     print(&render::queues(&locks))
 }
 
-pub async fn history(json: bool, target: Target) -> Result<u8, CliError> {
+pub async fn history(output: Output, target: Target) -> Result<u8, CliError> {
     let entries = Reach::of(&target).history(target.group.as_deref()).await?;
     say_which(&target).await?;
-    if json { print_json(&entries) } else { print(&render::history(&entries)) }
+    output.print(&entries, |entries| render::history(entries))
 }
 
 /// Where no group is named, a machine of several is asked about its first: that is said, beside the answer.
@@ -289,9 +288,9 @@ pub(super) fn admin() -> Result<String, CliError> {
 }
 
 fn own_id() -> Result<String, CliError> {
-    node::id().map_err(|error| CliError::Failed(chain(&error)))
+    node::id().map_err(|error| CliError::failed(&error))
 }
 
 fn own_name() -> Result<String, CliError> {
-    node::name().map_err(|error| CliError::Failed(chain(&error)))
+    node::name().map_err(|error| CliError::failed(&error))
 }

@@ -3,10 +3,7 @@
 use std::path::Path;
 
 use lockkeeper_config::{self as config, settings::Strategy};
-use lockkeeper_core::{
-    error::chain,
-    migrate::{Plan, Source, plan},
-};
+use lockkeeper_core::migrate::{Plan, Source, plan};
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
@@ -63,7 +60,7 @@ async fn carry(source: Source, args: &SourceArgs) -> Result<u8, CliError> {
 
 /// The etcd that this machine's configuration names, also while the strategy is still "off".
 fn configured(root: &Path) -> Result<SlotStore, CliError> {
-    let settings = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?.settings;
+    let settings = config::load(root)?.settings;
     if matches!(settings.strategy, Strategy::Reboot | Strategy::FleetLock) {
         let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until \
                    the lock is carried over";

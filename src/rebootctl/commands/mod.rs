@@ -21,40 +21,48 @@ use std::{io, path::Path};
 use lockkeeper_api::agent::AcceptRequest;
 use lockkeeper_host::clock;
 
+use self::{agent::Start, healthy::Boot};
 use super::{
     args::{Args, Command},
     channel, config,
     error::CliError,
-    image_slots, windows,
+    image_slots,
+    output::Output,
+    probe, windows,
 };
-use crate::probe;
 
 /// Runs `args`.
 pub async fn run(args: Args) -> Result<u8, CliError> {
     match args.command {
         Command::Status(args) => lock::status(args).await,
-        Command::Explain { json } => agent::explain(json).await,
-        Command::Healthy { wait, this_boot } => healthy::healthy(wait, this_boot).await,
-        Command::Check { json } => agent::check(json).await,
+        Command::Explain { json } => agent::explain(Output::from_flag(json)).await,
+        Command::Healthy { wait, this_boot } => {
+            let boot = if this_boot { Boot::Current } else { Boot::Requested };
+            healthy::healthy(wait, boot).await
+        }
+        Command::Check { json } => agent::check(Output::from_flag(json)).await,
         Command::Watch => agent::watch().await,
-        Command::Plan { changelog: None, json } => agent::plan(json).await,
-        Command::Plan { changelog: Some(package), json } => agent::changelogs(&package, json).await,
+        Command::Plan { changelog: None, json } => agent::plan(Output::from_flag(json)).await,
+        Command::Plan { changelog: Some(package), json } => {
+            agent::changelogs(&package, Output::from_flag(json)).await
+        }
         Command::Stale { names: true, .. } => stale::names(),
-        Command::Stale { json, .. } => stale::stale(json).await,
-        Command::Workloads { json } => agent::workloads(json).await,
-        Command::Hooks { json, config_root } => hooks::hooks(json, &config_root),
+        Command::Stale { json, .. } => stale::stale(Output::from_flag(json)).await,
+        Command::Workloads { json } => agent::workloads(Output::from_flag(json)).await,
+        Command::Hooks { json, config_root } => hooks::hooks(Output::from_flag(json), &config_root),
         Command::Probe { name, config_root } => Ok(probe::run(&config_root, &name).await),
         Command::Apply => agent::apply().await,
         Command::Rollback(args) => rollback::rollback(args).await,
-        Command::Reboot { now } => agent::reboot(now).await,
-        Command::Allow { name, json } => agent::allow(&name, json).await,
-        Command::Rehearse { now } => agent::rehearse(now).await,
+        Command::Reboot { now } => agent::reboot(Start::from_flag(now)).await,
+        Command::Allow { name, json } => agent::allow(&name, Output::from_flag(json)).await,
+        Command::Rehearse { now } => agent::rehearse(Start::from_flag(now)).await,
         Command::Accept { names, reason, allow, json } => {
-            agent::accept(AcceptRequest { names, why: reason, allow }, json).await
+            agent::accept(AcceptRequest { names, why: reason, allow }, Output::from_flag(json))
+                .await
         }
         Command::Run { reason, timeout, command } => in_turn::run(&command, reason, timeout).await,
         Command::Cancel => agent::cancel().await,
-        Command::SendNeedReboot => agent::reboot(false).await,
+        Command::SendNeedReboot => agent::reboot(Start::InWindow).await,
         Command::Lock { id, reason, expected, target } => {
             lock::lock(id, reason, expected, target).await
         }
@@ -62,15 +70,20 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::SetMax { max, target } => lock::set_max(max, target).await,
         Command::Halt { reason, lasts, target } => halt::halt(reason, lasts, target).await,
         Command::Resume { reason, target } => halt::resume(reason, target).await,
-        Command::Queue { json, target } => lock::queue(json, target).await,
-        Command::History { json, target } => lock::history(json, target).await,
-        Command::Nodes { json, listing, target } => fleet::nodes(json, listing, target).await,
-        Command::Forecast { until, json, target } => fleet::forecast(until, json, target).await,
+        Command::Queue { json, target } => lock::queue(Output::from_flag(json), target).await,
+        Command::History { json, target } => lock::history(Output::from_flag(json), target).await,
+        Command::Nodes { json, listing, target } => {
+            fleet::nodes(Output::from_flag(json), listing, target).await
+        }
+        Command::Forecast { until, json, target } => {
+            fleet::forecast(until, Output::from_flag(json), target).await
+        }
         Command::Metrics => fleet::metrics().await,
         Command::Notify { .. } => fleet::notify_test().await,
         Command::Leave => leave::leave(Path::new("/")).await,
         Command::Doctor { json, config_root, apt_config, target } => {
-            doctor::doctor(json, &target, &config_root, apt_config.as_deref()).await
+            doctor::doctor(Output::from_flag(json), &target, &config_root, apt_config.as_deref())
+                .await
         }
         Command::Slots(args) => image_slots::run(&args, &mut io::stdout()).await,
         Command::Channel(args) => channel::run(args).await,

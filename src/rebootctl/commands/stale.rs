@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_config as config;
-use lockkeeper_core::{
-    error::chain,
-    reboot::stale::{Mode, Rules},
-};
+use lockkeeper_core::reboot::stale::{Mode, Rules};
 use lockkeeper_stale::{
     self as stale,
     restarted::{self, RESTARTED},
@@ -15,18 +12,18 @@ use lockkeeper_systemd::Systemd;
 
 use crate::{
     error::CliError,
-    output::{print, print_json},
+    output::{Output, print},
     render,
 };
 
 pub fn names() -> Result<u8, CliError> {
     let scan = stale::scan(Path::new("/proc"));
-    let scan = scan.map_err(|error| CliError::Failed(chain(&error)))?;
+    let scan = scan.map_err(|error| CliError::failed(&error))?;
     let units: BTreeSet<String> = scan.stale.into_iter().filter_map(|found| found.unit).collect();
     print(&units.into_iter().map(|unit| unit + "\n").collect::<String>())
 }
 
-pub async fn stale(json: bool) -> Result<u8, CliError> {
+pub async fn stale(output: Output) -> Result<u8, CliError> {
     let loaded = config::load(Path::new("/"));
     let settings = loaded.map_err(|errors| CliError::Config(errors.to_string()))?.settings;
     let rules = Rules {
@@ -43,6 +40,6 @@ pub async fn stale(json: bool) -> Result<u8, CliError> {
     let done = restarted::read(Path::new(RESTARTED)).unwrap_or_default();
     let systemd = Systemd::new(zbus::Connection::system().await?);
     let looked = stale::look(&systemd, &rules, &done).await;
-    let (report, _) = looked.map_err(|error| CliError::Failed(chain(&error)))?;
-    if json { print_json(&report) } else { print(&render::stale(&report)) }
+    let (report, _) = looked.map_err(|error| CliError::failed(&error))?;
+    output.print(&report, render::stale)
 }

@@ -53,7 +53,7 @@ struct DropIn {
 /// Carries the configuration over.
 pub async fn run(args: &UnattendedArgs) -> Result<u8, CliError> {
     let options = unattended::read(args.apt_config.as_deref()).await;
-    let options = options.map_err(|error| CliError::Failed(chain(&error)))?;
+    let options = options.map_err(|error| CliError::failed(&error))?;
     let document = if options.is_known() { carry(args, &options).await? } else { nothing(args) };
     if args.json {
         print_json(&document)?;
@@ -85,8 +85,7 @@ async fn carry(args: &UnattendedArgs, options: &Options) -> Result<Document, Cli
     let mut document = Document { still_on: does != Unattended::Nothing, ..nothing(args) };
     if translation.blockers().next().is_none() {
         let toml = translation.toml();
-        let loaded = config::load_with(root, NAME, &toml);
-        let loaded = loaded.map_err(|errors| CliError::Config(chain(&errors)))?;
+        let loaded = config::load_with(root, NAME, &toml)?;
         document.off = loaded.settings.strategy == Strategy::Off;
         let file = root.join("etc/lockkeeper/conf.d").join(NAME);
         if !is_there(&file, &toml)? && !args.dry_run {
@@ -103,7 +102,7 @@ async fn carry(args: &UnattendedArgs, options: &Options) -> Result<Document, Cli
 
 /// What the administrator has set is not overruled.
 fn spare(translation: &mut Translation, root: &Path) -> Result<(), CliError> {
-    let loaded = config::load(root).map_err(|errors| CliError::Config(chain(&errors)))?;
+    let loaded = config::load(root)?;
     let own = root.join("etc/lockkeeper");
     translation.spare(|key| {
         let key = if key == "window" { "window[0].start" } else { key };

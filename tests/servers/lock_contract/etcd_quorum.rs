@@ -104,7 +104,7 @@ async fn without_a_quorum_the_survivor_still_tells_of_the_others() {
     .await;
     assert_eq!(found.members.len(), 3);
     assert_eq!(found.voters().filter(|member| member.here()).count(), 1);
-    let said = found.all_well().unwrap_err();
+    let said = found.all_well().unwrap_err().to_string();
     assert!(said.contains("m1 is not well") && said.contains("m2 is not well"), "{said}");
     assert!(matches!(found.risk(), Evidence::Yes { .. }));
     cluster.restart(1);
@@ -210,7 +210,7 @@ async fn a_member_that_never_started_is_told_from_one_that_died() {
     cluster.add_learner(false).await;
     let seen = seen(&store, &[cluster.address(0)]).await;
     let new = seen.members.iter().find(|member| member.learner).unwrap();
-    let why = new.ailment(seen.newest()).unwrap();
+    let why = new.ailment(seen.newest()).unwrap().to_string();
     assert!(new.name.is_empty() && why.starts_with("it has not started yet"), "{why}");
 }
 
@@ -221,7 +221,7 @@ async fn an_alarm_is_seen_without_asking_for_it_and_forbids_a_reboot() {
     fill(&cluster).await;
     let said = eventually("every member knows of the alarm", || async {
         let seen = seen(&store, &own).await;
-        (!seen.alarms.is_empty()).then(|| seen.all_well().unwrap_err())
+        (!seen.alarms.is_empty()).then(|| seen.all_well().unwrap_err().to_string())
     })
     .await;
     assert!(said.starts_with("etcd member m") && said.ends_with("alarm NOSPACE"), "{said}");

@@ -170,10 +170,11 @@ impl Machine<'_> {
     /// somebody fixes it: the longer that lasts, the more rarely it is staged again.
     fn drop_refused(&mut self, job: &Job, outcome: &Outcome) {
         let Outcome::Probed { blockers, .. } = outcome else { return };
-        if let Some(why) = blocker::rollback_refusal(blockers) {
-            return self.refuse_rollback(job, why);
+        if let Some(reasons) = blocker::rollback_refusal(blockers) {
+            return self.refuse_rollback(job, reasons.join("; "));
         }
-        let Some(why) = blockers.iter().find_map(Blocker::refuses_plan) else { return };
+        let Some(reasons) = blockers.iter().find_map(Blocker::refuses_plan) else { return };
+        let why = reasons.join("; ");
         self.refused(job, &why);
         self.forget_stage();
         let since = self.state.refused.as_ref().map_or(self.now.wall, |refused| refused.since);

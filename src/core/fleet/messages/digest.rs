@@ -40,9 +40,23 @@ impl Rhythm {
     }
 }
 
-/// The digest of the time `since`; `None` if there is nothing to report, unless it is wanted `always`.
+/// What happens to a digest with nothing to report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfEmpty {
+    /// There is no message.
+    Skip,
+    /// The message says so.
+    Send,
+}
+
+/// The digest of the time `since`.
 #[must_use]
-pub fn digest(fleet: &Fleet, since: Timestamp, now: Timestamp, always: bool) -> Option<Message> {
+pub fn digest(
+    fleet: &Fleet,
+    since: Timestamp,
+    now: Timestamp,
+    if_empty: IfEmpty,
+) -> Option<Message> {
     let [mut needy, mut undone, mut updated, mut waiting] =
         [(); 4].map(|()| BTreeMap::<&str, Vec<&str>>::new());
     for trouble in troubles(fleet, now, Some(DAY)) {
@@ -83,7 +97,7 @@ pub fn digest(fleet: &Fleet, since: Timestamp, now: Timestamp, always: bool) -> 
         lines.push(String::new());
     }
     if counts.is_empty() {
-        counts.push(always.then_some("nothing to report")?.to_owned());
+        counts.push((if_empty == IfEmpty::Send).then_some("nothing to report")?.to_owned());
     }
     lines.push(forecast(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary());
     let whose = match fleet.machines.values().next() {

@@ -9,7 +9,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    digest::{Rhythm, digest},
+    digest::{IfEmpty, Rhythm, digest},
     message::Message,
     news::Reported,
 };
@@ -100,7 +100,8 @@ impl Outbox {
         // A clock that was far ahead must not put digests off.
         let last = *self.last_digest.insert(self.last_digest.map_or(now, |last| last.min(now)));
         if let Some(rhythm) = wishes.digest.filter(|rhythm| rhythm.is_due(last, now, zone)) {
-            due.extend(digest(fleet, last, now, rhythm.always));
+            let if_empty = if rhythm.always { IfEmpty::Send } else { IfEmpty::Skip };
+            due.extend(digest(fleet, last, now, if_empty));
             self.last_digest = Some(now);
         }
         for way in ways.iter().filter(|way| **way != Way::Ping) {

@@ -30,13 +30,31 @@ pub const NTFY: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "messag
 const BODY: usize = 3500;
 const CHAT: usize = 1900;
 
+/// A mistake in a webhook's template.
+#[derive(Debug, thiserror::Error)]
+pub enum TemplateError {
+    /// It cannot be parsed.
+    #[error("the template is not JSON: {0}")]
+    NotJson(#[from] serde_json::Error),
+    /// A placeholder has no end.
+    #[error("the template has {{{{ without }}}}")]
+    Unclosed,
+    /// A placeholder does not exist.
+    #[error("the template names {name:?}; use one of: {}", known.join(", "))]
+    UnknownName {
+        /// The placeholder.
+        name: String,
+        /// Those that exist.
+        known: Vec<&'static str>,
+    },
+}
+
 /// The body for `message`. `topic` is the last part of the webhook's URL.
 ///
 /// # Errors
 /// When the template is not JSON, or has an unknown name.
-pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, String> {
-    let mut document: Value = serde_json::from_str(template)
-        .map_err(|error| format!("the template is not JSON: {error}"))?;
+pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, TemplateError> {
+    let mut document: Value = serde_json::from_str(template)?;
     let body = cut(&message.lines.join("\n"), BODY);
     let whole = format!("{}\n{body}", message.subject);
     // A code block keeps Markdown and @mentions inert, but not <!channel> and <url|label>.
@@ -56,7 +74,7 @@ pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, St
     Ok(document.to_string())
 }
 
-fn fill(document: &mut Value, values: &[(&str, String)]) -> Result<(), String> {
+fn fill(document: &mut Value, values: &[(&'static str, String)]) -> Result<(), TemplateError> {
     match document {
         Value::Array(items) => items.iter_mut().try_for_each(|item| fill(item, values)),
         Value::Object(fields) => fields.values_mut().try_for_each(|field| fill(field, values)),
@@ -64,14 +82,11 @@ fn fill(document: &mut Value, values: &[(&str, String)]) -> Result<(), String> {
             let mut parts = text.split("{{");
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
-                let (name, rest) = part.split_once("}}").ok_or("the template has {{ without }}")?;
+                let (name, rest) = part.split_once("}}").ok_or(TemplateError::Unclosed)?;
                 let Some((_, value)) = values.iter().find(|(known, _)| *known == name.trim())
                 else {
-                    let known: Vec<_> = values.iter().map(|(name, _)| *name).collect();
-                    return Err(format!(
-                        "the template names {name:?}; use one of: {}",
-                        known.join(", ")
-                    ));
+                    let known = values.iter().map(|(name, _)| *name).collect();
+                    return Err(TemplateError::UnknownName { name: name.to_owned(), known });
                 };
                 filled.extend([value.as_str(), rest]);
             }

@@ -158,7 +158,7 @@ fn names_stay_text_on_every_way() {
         (r#"["{{bod}}"]"#, "use one of"),
         (r#"["{{body"]"#, "without }}"),
     ] {
-        assert!(webhook::body(template, &message, "").unwrap_err().contains(why));
+        assert!(webhook::body(template, &message, "").unwrap_err().to_string().contains(why));
     }
 }
 
