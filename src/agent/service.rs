@@ -310,7 +310,8 @@ impl ControlMethods for Call {
 
     async fn notify_test(&self) -> fdo::Result<Json<Vec<Tested>>> {
         let snapshot = self.snapshots.borrow().clone();
-        json(&messages::courier(&snapshot).test(&snapshot.name).await.map_err(failed)?)
+        let tested = messages::courier(&snapshot).test(&snapshot.name).await;
+        json(&tested.map_err(|error| failed(error.to_string()))?)
     }
 
     async fn cancel(&self) -> fdo::Result<()> {

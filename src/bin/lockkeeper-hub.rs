@@ -124,7 +124,7 @@ fn check_files(args: &Args, hub: &Hub) -> anyhow::Result<()> {
 }
 
 async fn notify_test(hub: &Hub) -> anyhow::Result<()> {
-    let tested = courier(hub).test(&node::name()?).await.map_err(anyhow::Error::msg)?;
+    let tested = courier(hub).test(&node::name()?).await?;
     for one in &tested {
         eprintln!("{one}");
     }

@@ -157,10 +157,12 @@ impl Report {
     }
 
     fn notify(&mut self, settings: &Notify) {
-        let url = |path: &Path| notify::read_url(path).map(drop);
+        let url = |path: &Path| notify::read_url(path).map(drop).map_err(|error| error.to_string());
         self.file("notify.webhook_url_file", settings.webhook_url_file.as_deref(), &url);
         let template = settings.webhook_template_file.as_deref();
-        self.file("notify.webhook_template_file", template, &notify::validate_template);
+        let valid =
+            |path: &Path| notify::validate_template(path).map_err(|error| error.to_string());
+        self.file("notify.webhook_template_file", template, &valid);
         self.file("notify.webhook_token_file", settings.webhook_token_file.as_deref(), &token);
         self.file("notify.ping_url_file", settings.ping_url_file.as_deref(), &url);
         self.file("notify.ca_file", settings.ca_file.as_deref(), &authorities);

@@ -1,6 +1,9 @@
 //! One attempt to deliver one message. URLs are secrets, and appear in no error.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use lockkeeper_config::{
     self as config,
@@ -16,7 +19,7 @@ use lockkeeper_core::{
     text,
 };
 use lockkeeper_host::clock;
-use lockkeeper_http::{self as http, Peer};
+use lockkeeper_http::{self as http, HttpError, Peer};
 use reqwest::{
     RequestBuilder, StatusCode, Url,
     header::{CONTENT_TYPE, RETRY_AFTER},
@@ -46,6 +49,39 @@ impl From<String> for Failure {
     }
 }
 
+impl From<HttpError> for Failure {
+    fn from(error: HttpError) -> Self {
+        error.to_string().into()
+    }
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Self {
+        error.to_string().into()
+    }
+}
+
+/// What is wrong with a file that the settings name.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// It cannot be read.
+    #[error(transparent)]
+    Read(#[from] HttpError),
+    /// It should hold a URL.
+    #[error("{} must hold one http:// or https:// URL", .0.display())]
+    NoUrl(PathBuf),
+    /// It should hold a template.
+    #[error("{}: {}", .0.display(), .1)]
+    Template(PathBuf, #[source] webhook::TemplateError),
+}
+
+/// A test was requested, but there is nowhere to send it.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no way to send is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file"
+)]
+pub struct NotConfigured;
+
 /// Delivers messages. Files are read at each attempt, so a new URL needs no reload.
 #[derive(Clone, Debug)]
 pub struct Courier {
@@ -57,7 +93,7 @@ pub struct Courier {
 
 impl Courier {
     /// Sends a test message from `host` on every way.
-    pub async fn test(&self, host: &str) -> Result<Vec<Tested>, String> {
+    pub async fn test(&self, host: &str) -> Result<Vec<Tested>, NotConfigured> {
         let message = Message::test(host, clock::wall());
         let mut tested = Vec::new();
         for way in self.notify.ways() {
@@ -67,7 +103,7 @@ impl Courier {
             tested.push(Tested { way, error });
         }
         if tested.is_empty() {
-            return Err("no way to send is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file".to_owned());
+            return Err(NotConfigured);
         }
         Ok(tested)
     }
@@ -108,17 +144,14 @@ impl Courier {
             url.set_path(&format!("{root}/"));
         }
         let template = match &self.notify.webhook_template_file {
-            Some(file) => {
-                String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?)
-                    .into_owned()
-            }
+            Some(file) => String::from_utf8_lossy(&http::read(file)?).into_owned(),
             None => self.notify.webhook_format.template().to_owned(),
         };
         let body = webhook::body(&template, message, topic).map_err(|error| error.to_string())?;
         let mut request =
             self.client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
         if let Some(file) = &self.notify.webhook_token_file {
-            request = request.bearer_auth(http::token(file).map_err(|error| error.to_string())?);
+            request = request.bearer_auth(http::token(file)?);
         }
         send(request).await
     }
@@ -145,36 +178,29 @@ impl Courier {
         }
     }
 
-    fn client(&self) -> Result<reqwest::Client, String> {
+    fn client(&self) -> Result<reqwest::Client, HttpError> {
         http::client(&Peer {
             ca_file: self.notify.ca_file.as_deref(),
             identity: None,
             timeout: TIMEOUT,
         })
-        .map_err(|error| error.to_string())
     }
 }
 
 /// Fills the webhook template in `file` with a test message, to find its errors.
-pub fn validate_template(file: &Path) -> Result<(), String> {
-    let template =
-        String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?).into_owned();
+pub fn validate_template(file: &Path) -> Result<(), FileError> {
+    let template = String::from_utf8_lossy(&http::read(file)?).into_owned();
     let body = webhook::body(&template, &Message::test("", clock::wall()), "");
-    body.map(drop).map_err(|why| format!("{}: {why}", file.display()))
+    body.map(drop).map_err(|error| FileError::Template(file.to_owned(), error))
 }
 
 /// The one URL in `file`.
-pub fn read_url(file: &Path) -> Result<Url, String> {
-    let text = String::from_utf8_lossy(&http::read(file).map_err(|error| error.to_string())?)
-        .trim()
-        .to_owned();
+pub fn read_url(file: &Path) -> Result<Url, FileError> {
+    let text = String::from_utf8_lossy(&http::read(file)?).trim().to_owned();
     let good = |url: &Url| {
         ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)
     };
-    Url::parse(&text)
-        .ok()
-        .filter(good)
-        .ok_or_else(|| format!("{} must hold one http:// or https:// URL", file.display()))
+    Url::parse(&text).ok().filter(good).ok_or_else(|| FileError::NoUrl(file.to_owned()))
 }
 
 async fn send(request: RequestBuilder) -> Result<(), Failure> {

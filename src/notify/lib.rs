@@ -5,5 +5,8 @@ mod desk;
 mod lookout;
 mod sender;
 
-pub use self::courier::{read_url, validate_template};
-pub use self::{courier::Courier, desk::problems, sender::Sender};
+pub use self::{
+    courier::{Courier, FileError, NotConfigured, read_url, validate_template},
+    desk::problems,
+    sender::Sender,
+};
