@@ -138,7 +138,8 @@ impl Packed {
         let runs: Vec<(u32, u32)> =
             serde_json::from_str(runs).map_err(|error| error.to_string())?;
         let url = url.parse().map_err(|_| format!("{url} is no address"))?;
-        let remote = Remote::new(&[url], None, Manners::default())?;
+        let remote =
+            Remote::new(&[url], None, Manners::default()).map_err(|error| error.to_string())?;
         let out = io::stdout().as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
         let mut sink = wire::sender(out).map_err(|error| error.to_string())?;
         let came = fetch(&remote, "data", &self.index, &runs, &mut sink).await;

@@ -18,7 +18,7 @@ use lockkeeper_core::{
     cycle::state::State,
     error::chain,
 };
-use lockkeeper_download::omaha::{Client, Server};
+use lockkeeper_download::omaha::{Client, Server, Update};
 use lockkeeper_host::clock;
 use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -61,7 +61,7 @@ impl Omaha {
     /// The same, for a node with these settings, as it is now.
     pub fn under(&self, settings: &Settings) -> Self {
         let acts = settings.strategy != Strategy::Off;
-        Self { when: When::of(&settings.schedule, acts, clock::wall()), ..self.clone() }
+        Self { when: When::of(acts.then_some(&settings.schedule), clock::wall()), ..self.clone() }
     }
 
     /// When a server that this channel names is to be asked, if not now.
@@ -102,7 +102,8 @@ impl Omaha {
         wants: bool,
     ) -> Result<Paced, String> {
         let Some(server) = Server::of(channel) else { return Ok(Paced::default()) };
-        self.client.ask(&server, current, wants, self.when).await
+        let update = if wants { Update::Wanted } else { Update::NotWanted };
+        self.client.ask(&server, current, update, self.when).await.map_err(|error| chain(&error))
     }
 }
 
@@ -115,10 +116,11 @@ async fn tell(
     while let Some((server, word)) = words.recv().await {
         let said = match word {
             Word::News(News::Healthy) => healthy(&bus, &client, &server).await,
-            Word::News(news) => client.tell(&server, news).await,
-            Word::Looked { current, target } => {
-                client.looked(&server, current.as_ref(), target.as_ref()).await
-            }
+            Word::News(news) => client.tell(&server, news).await.map_err(|error| chain(&error)),
+            Word::Looked { current, target } => client
+                .looked(&server, current.as_ref(), target.as_ref())
+                .await
+                .map_err(|error| chain(&error)),
         };
         match &said {
             Ok(()) => {}
@@ -136,5 +138,5 @@ async fn healthy(bus: &zbus::Connection, client: &Client, server: &Server) -> Re
     let answer = tokio::time::timeout(QUICK, executor.releases()).await;
     let answer = answer.map_err(|_| "the executor does not answer".to_owned())?;
     let memory: Memory = parse(&answer.map_err(|error| chain(&error))?)?;
-    client.healthy(server, memory.current.as_ref()).await
+    client.healthy(server, memory.current.as_ref()).await.map_err(|error| chain(&error))
 }

@@ -325,7 +325,7 @@ impl ControlMethods for Call {
         let said = executor.denied().await.map_err(|error| failed(chain(&error)))?;
         let denials = said.parse().map_err(|e| failed(e.to_string()))?;
         let by = self.user().await;
-        let lift = Lift { by, ..denials.named(&plans, name).map_err(failed)? };
+        let lift = Lift { by, ..denials.named(&plans, name).map_err(|e| failed(e.to_string()))? };
         // First what may fail: half of it would be a release without its plans.
         executor.allow(json(&lift)?).await.map_err(|error| failed(chain(&error)))?;
         for plan in &lift.plans {

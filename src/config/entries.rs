@@ -310,7 +310,9 @@ fn date(text: &str) -> Result<Date, Complaint> {
 fn read_zone(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<TimeZone> {
     let zones = reader.zones;
     parsed(reader, key, node, |name| {
-        zones.named(name).map_err(|help| (format!("unknown time zone {name:?}"), Some(help)))
+        zones
+            .named(name)
+            .map_err(|help| (format!("unknown time zone {name:?}"), Some(help.to_string())))
     })
 }
 

@@ -41,6 +41,22 @@ pub(super) fn zone_name(zone: &TimeZone) -> String {
     }
 }
 
+/// Why a name is not a time zone. The message says what to do.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnknownZone {
+    #[error("leave time_zone out for the machine's own zone")]
+    Local,
+    #[error("there are no time zones in {DATABASE}: install tzdata")]
+    NoDatabase,
+    #[error("did you mean \"{0}\"?")]
+    Similar(String),
+    #[error(
+        "use an IANA name such as \"Europe/Berlin\" (timedatectl list-timezones); old names such as \
+         \"US/Eastern\" may need the package tzdata-legacy"
+    )]
+    NothingSimilar,
+}
+
 /// Looks zones up. Nothing is read before it is needed: most nodes have no windows.
 pub(super) struct Zones {
     root: PathBuf,
@@ -53,16 +69,16 @@ impl Zones {
         Self { root: root.to_owned(), database: OnceCell::new(), system: OnceCell::new() }
     }
 
-    /// The zone of that IANA name; otherwise what to do.
-    pub(super) fn named(&self, name: &str) -> Result<TimeZone, String> {
+    /// The zone of that IANA name.
+    pub(super) fn named(&self, name: &str) -> Result<TimeZone, UnknownZone> {
         if ["local", "localtime", "system"].contains(&name.to_ascii_lowercase().as_str()) {
-            return Err("leave time_zone out for the machine's own zone".to_owned());
+            return Err(UnknownZone::Local);
         }
         if let Some(zone) = self.find(name).filter(|_| !is_copy(name)) {
             return Ok(zone);
         }
         let Some(database) = self.database() else {
-            return Err(format!("there are no time zones in {DATABASE}: install tzdata"));
+            return Err(UnknownZone::NoDatabase);
         };
         Err(Self::help(name, database))
     }
@@ -84,16 +100,14 @@ impl Zones {
         self.database.get_or_init(|| TimeZoneDatabase::from_dir(DATABASE).ok()).as_ref()
     }
 
-    fn help(name: &str, database: &TimeZoneDatabase) -> String {
+    fn help(name: &str, database: &TimeZoneDatabase) -> UnknownZone {
         let names: Vec<String> = database.available().map(|known| known.to_string()).collect();
         let names = || names.iter().map(String::as_str).filter(|name| !is_copy(name));
         let city = |full: &str| full.rsplit('/').next().unwrap_or_default().to_lowercase();
         let by_city = names().find(|full| city(full) == city(name));
         match suggest::nearest(name, names()).or(by_city) {
-            Some(known) => format!("did you mean \"{known}\"?"),
-            None => "use an IANA name such as \"Europe/Berlin\" (timedatectl list-timezones); \
-                     old names such as \"US/Eastern\" may need the package tzdata-legacy"
-                .to_owned(),
+            Some(known) => UnknownZone::Similar(known.to_owned()),
+            None => UnknownZone::NothingSimilar,
         }
     }
 

@@ -10,7 +10,6 @@ use lockkeeper_channel::{
 use lockkeeper_config::settings::Channel;
 use lockkeeper_core::{
     channel::{choose::Node, index::Index},
-    error::chain,
     packages::plan::SystemImage,
 };
 use lockkeeper_host::clock;
@@ -18,6 +17,7 @@ use tracing::debug;
 use url::Url;
 
 use super::{
+    DownloadError,
     remote::{Manners, Remote},
     spool::Spool,
 };
@@ -26,13 +26,13 @@ use super::{
 /// spool as it was.
 ///
 /// # Errors
-/// In words, why no mirror has a channel that can be believed: what the first one that answered lacks.
+/// When no mirror has a channel that can be believed: what the first one that answered lacks.
 pub async fn bring(
     folder: &Path,
     channel: &Channel,
     manners: &Manners,
     node: &Node,
-) -> Result<Look, String> {
+) -> Result<Look, DownloadError> {
     let client = Client::new(&channel.root, &folder.join("seen"));
     let mut first = None;
     for urls in orders(&channel.urls) {
@@ -49,13 +49,13 @@ pub async fn bring(
         }
         match seen {
             Ok(look) => {
-                spool.keep().map_err(|error| format!("{}: {error}", folder.display()))?;
+                spool.keep().map_err(|error| DownloadError::Spool(folder.to_owned(), error))?;
                 return Ok(look);
             }
-            Err(error) => next(&mut first, error)?,
+            Err(error) => first = Some(next(first, error)?),
         }
     }
-    Err(first.map_or_else(|| "it has no address".to_owned(), |error| chain(&error)))
+    Err(first.map_or(DownloadError::NoMirror, DownloadError::Channel))
 }
 
 /// Fetches the index of an image into the spool, beside what is there. Answers with it, and with where the
@@ -68,7 +68,7 @@ pub async fn bring_index(
     channel: &Channel,
     manners: &Manners,
     image: &SystemImage,
-) -> Result<(Index, String), String> {
+) -> Result<(Index, String), DownloadError> {
     let client = Client::new(&channel.root, &folder.join("seen"));
     let mut first = None;
     for urls in orders(&channel.urls) {
@@ -82,13 +82,13 @@ pub async fn bring_index(
         };
         match read.await {
             Ok(read) => {
-                spool.add().map_err(|error| format!("{}: {error}", folder.display()))?;
+                spool.add().map_err(|error| DownloadError::Spool(folder.to_owned(), error))?;
                 return Ok(read);
             }
-            Err(error) => next(&mut first, error)?,
+            Err(error) => first = Some(next(first, error)?),
         }
     }
-    Err(first.map_or_else(|| "it has no address".to_owned(), |error| chain(&error)))
+    Err(first.map_or(DownloadError::NoMirror, DownloadError::Channel))
 }
 
 /// The mirrors in their order, then with the second one first, and so on.
@@ -100,12 +100,13 @@ fn orders(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
     })
 }
 
-/// Goes on to the next mirror, where another one may have what this one lacks.
-fn next(first: &mut Option<ChannelError>, error: ChannelError) -> Result<(), String> {
+/// Goes on to the next mirror, where another one may have what this one lacks. Either way the result is
+/// the first error.
+fn next(first: Option<ChannelError>, error: ChannelError) -> Result<ChannelError, DownloadError> {
     let go_on = may_be_the_mirrors(error.reason);
     debug!("the next mirror is asked first, if there is one: {error}");
-    let error = first.get_or_insert(error);
-    if go_on { Ok(()) } else { Err(chain(error)) }
+    let first = first.unwrap_or(error);
+    if go_on { Ok(first) } else { Err(first.into()) }
 }
 
 /// Whether a mirror that is old, damaged or not honest may be behind it. What cannot be obeyed is the channel's own:

@@ -2,14 +2,13 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_core::{
-    channel::{graph::Graph, paced::Paced},
-    error::chain,
-};
-use lockkeeper_http as http;
+use lockkeeper_core::channel::{graph::Graph, paced::Paced};
+use lockkeeper_http::{self as http, HttpError};
 use reqwest::header;
 use semver::Version;
 use url::Url;
+
+use crate::error::{PacerError, ServerProblem};
 
 /// How long a server may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -34,13 +33,9 @@ pub struct Asking<'a> {
 ///
 /// # Errors
 /// Why there is no answer, or none that can be used.
-pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<Paced, String> {
-    let said = |error: reqwest::Error| format!("{url}: {}", http::cause(&error));
-    let client = http::builder(ca_file)
-        .map_err(|error| error.to_string())?
-        .timeout(PATIENCE)
-        .build()
-        .map_err(said)?;
+pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<Paced, PacerError> {
+    let failed = |error| PacerError::server(url, HttpError::Request(error));
+    let client = http::builder(ca_file)?.timeout(PATIENCE).build().map_err(failed)?;
     let mut address = url.clone();
     {
         let mut pairs = address.query_pairs_mut();
@@ -53,12 +48,12 @@ pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<P
         }
     }
     let request = client.get(address).header(header::ACCEPT, "application/json");
-    let answer = request.send().await.map_err(said)?;
+    let answer = request.send().await.map_err(failed)?;
     if !answer.status().is_success() {
-        return Err(format!("{url}: {}", answer.status()));
+        return Err(PacerError::server(url, ServerProblem::Status(answer.status())));
     }
-    let text = http::body(answer, LONGEST).await.map_err(|why| format!("{url}: {why}"))?;
-    let graph = Graph::parse(&text).map_err(|error| format!("{url}: {}", chain(&error)))?;
+    let text = http::body(answer, LONGEST).await.map_err(|error| PacerError::server(url, error))?;
+    let graph = Graph::parse(&text).map_err(|error| PacerError::server(url, error))?;
     Ok(Paced { by: url.to_string(), versions: graph.next(who.current), ..Paced::default() })
 }
 

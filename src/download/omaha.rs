@@ -17,12 +17,14 @@ use lockkeeper_core::{
     error::chain,
 };
 use lockkeeper_host::{boot::boot_id, node, os_release::this_distribution, state_file};
-use lockkeeper_http as http;
+use lockkeeper_http::{self as http, HttpError};
 use reqwest::{StatusCode, header, redirect};
 use semver::Version;
 use tokio::sync::Mutex;
 use tracing::warn;
 use url::Url;
+
+use crate::error::{PacerError, ServerProblem};
 
 /// How long a server may take to answer a question.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -50,6 +52,15 @@ impl Server {
     }
 }
 
+/// Whether the channel has a release that the node would install.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// The server is asked for it.
+    Wanted,
+    /// The node only reports that it exists.
+    NotWanted,
+}
+
 /// A node's side of it: who speaks, and what is remembered of what was said. A server is spoken to once at a
 /// time.
 #[derive(Debug)]
@@ -73,7 +84,7 @@ impl Client {
         Self { node, name, session, path, turn: Mutex::default() }
     }
 
-    /// Asks what may come next, if there is something that the node `wants`: a server may count whom it lets
+    /// Asks what may come next, if an `update` is wanted: a server may count whom it lets
     /// go. `current`: the release that runs; `when`: whether the node may begin with it. What is offered is
     /// remembered before it is answered.
     ///
@@ -83,11 +94,11 @@ impl Client {
         &self,
         server: &Server,
         current: Option<&Version>,
-        wants: bool,
+        update: Update,
         when: When,
-    ) -> Result<Paced, String> {
+    ) -> Result<Paced, PacerError> {
         let _turn = self.turn.lock().await;
-        let with = &server.with;
+        let (with, wants) = (&server.with, update == Update::Wanted);
         let mut course = self.recall(with);
         // What it has offered before goes on, whatever the hour.
         let too_early = when != When::Now && !course.as_ref().is_some_and(Course::is_open);
@@ -104,7 +115,7 @@ impl Client {
             let why = too_early.then(|| "it is asked when this node may be updated".to_owned());
             return Ok(Paced { by: server.url.to_string(), why, ..Paced::default() });
         }
-        let offer = response.offer().map_err(|why| format!("{}: {why}", server.url))?;
+        let offer = response.offer().map_err(|error| PacerError::server(&server.url, error))?;
         let Decision { versions, why, course, tell } =
             decide(offer, course.as_ref(), with, current);
         if let Some(course) = course {
@@ -121,7 +132,7 @@ impl Client {
     ///
     /// # Errors
     /// When they are not.
-    pub async fn tell(&self, server: &Server, news: News) -> Result<(), String> {
+    pub async fn tell(&self, server: &Server, news: News) -> Result<(), PacerError> {
         let _turn = self.turn.lock().await;
         match self.recall(&server.with) {
             Some(course) => self.go_on(server, course, Some(news)).await,
@@ -139,7 +150,7 @@ impl Client {
         server: &Server,
         current: Option<&Version>,
         target: Option<&Version>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PacerError> {
         let _turn = self.turn.lock().await;
         let Some(mut course) = self.recall(&server.with) else { return Ok(()) };
         let before = course.clone();
@@ -155,7 +166,7 @@ impl Client {
         server: &Server,
         mut course: Course,
         news: Option<News>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PacerError> {
         let before = course.stage;
         let Some(event) = news.and_then(|news| course.tell(news)) else { return Ok(()) };
         if course.stage != before {
@@ -169,13 +180,17 @@ impl Client {
     ///
     /// # Errors
     /// When it is not heard.
-    pub async fn healthy(&self, server: &Server, current: Option<&Version>) -> Result<(), String> {
+    pub async fn healthy(
+        &self,
+        server: &Server,
+        current: Option<&Version>,
+    ) -> Result<(), PacerError> {
         let _turn = self.turn.lock().await;
         let course = self.recall(&server.with).filter(|course| course.is_reached(current));
         let Some(mut course) = course else { return Ok(()) };
         let Some(event) = course.tell(News::Healthy) else { return Ok(()) };
         if self.send(server, current, &[event], About::Events).await?.heard == 0 {
-            return Err(format!("{}: it has not taken what it was told", server.url));
+            return Err(PacerError::server(&server.url, ServerProblem::EventIgnored));
         }
         self.remember(&course)
     }
@@ -186,9 +201,9 @@ impl Client {
         version: Option<&Version>,
         events: &[Event],
         about: About,
-    ) -> Result<Response, String> {
-        let id = node::nonce().map_err(|error| chain(&error))?;
-        let boot = boot_id().map_err(|error| chain(&error))?;
+    ) -> Result<Response, PacerError> {
+        let id = node::nonce()?;
+        let boot = boot_id()?;
         let system = this_distribution();
         let request = Request {
             node: Node {
@@ -207,8 +222,9 @@ impl Client {
             events,
         };
         let answer =
-            post(server, &request).await.map_err(|why| format!("{}: {why}", server.url))?;
-        Response::parse(&answer, &server.with.app).map_err(|why| format!("{}: {why}", server.url))
+            post(server, &request).await.map_err(|error| PacerError::server(&server.url, error))?;
+        Response::parse(&answer, &server.with.app)
+            .map_err(|error| PacerError::server(&server.url, error))
     }
 
     /// What is remembered of this server. What cannot be read is recreated with the next offer.
@@ -220,24 +236,27 @@ impl Client {
         course.filter(|course| course.with == *with)
     }
 
-    fn remember(&self, course: &Course) -> Result<(), String> {
+    fn remember(&self, course: &Course) -> Result<(), PacerError> {
         let folder = self.path.parent().unwrap_or(&self.path);
-        fs::create_dir_all(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-        state_file::write(&self.path, course).map_err(|error| chain(&error))
+        fs::create_dir_all(folder)
+            .map_err(|error| PacerError::Directory(folder.to_owned(), error))?;
+        Ok(state_file::write(&self.path, course)?)
     }
 }
 
 /// One request, which is not followed to another address: a redirected POST becomes a GET.
-async fn post(server: &Server, request: &Request<'_>) -> Result<Vec<u8>, String> {
-    let said = |error: reqwest::Error| http::cause(&error);
+async fn post(server: &Server, request: &Request<'_>) -> Result<Vec<u8>, ServerProblem> {
     let patience = if request.about == About::Events { HEARING } else { PATIENCE };
-    let builder = http::builder(server.ca_file.as_deref()).map_err(|error| error.to_string())?;
-    let client =
-        builder.redirect(redirect::Policy::none()).timeout(patience).build().map_err(said)?;
+    let builder = http::builder(server.ca_file.as_deref())?;
+    let client = builder
+        .redirect(redirect::Policy::none())
+        .timeout(patience)
+        .build()
+        .map_err(HttpError::Request)?;
     let post = client.post(server.url.clone()).header(header::CONTENT_TYPE, "text/xml");
-    let answer = post.body(request.to_xml()).send().await.map_err(said)?;
+    let answer = post.body(request.to_xml()).send().await.map_err(HttpError::Request)?;
     match answer.status() {
-        StatusCode::OK => http::body(answer, LONGEST).await.map_err(|error| error.to_string()),
-        other => Err(other.to_string()),
+        StatusCode::OK => Ok(http::body(answer, LONGEST).await?),
+        other => Err(ServerProblem::Status(other)),
     }
 }

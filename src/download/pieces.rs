@@ -3,12 +3,13 @@
 use std::{io, mem::take, ops::Range, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use lockkeeper_channel::FetchError;
 use lockkeeper_core::channel::index::{Index, Piece};
-use lockkeeper_pieces::{Unpacker, wire::END};
+use lockkeeper_pieces::{UnpackError, Unpacker, wire::END};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
     sync::mpsc,
-    task::spawn_blocking,
+    task::{JoinError, spawn_blocking},
 };
 
 use super::remote::Remote;
@@ -26,14 +27,25 @@ const AT_ONCE: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum PiecesError {
     /// They are not to be had.
-    #[error("{0}")]
-    Fetch(String),
+    #[error(transparent)]
+    Fetch(FetchError),
     /// Whoever takes them does not take more.
     #[error("the pieces that were fetched are not taken")]
     Sink(#[from] io::Error),
     /// There are none of these numbers.
     #[error("the image has no pieces {0:?}")]
     Unknown((u32, u32)),
+}
+
+/// Why a downloaded part of the data file cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum PartError {
+    #[error(transparent)]
+    Decompressor(io::Error),
+    #[error("piece {number} is not what was signed: {source}")]
+    Piece { number: u32, source: UnpackError },
+    #[error(transparent)]
+    Task(JoinError),
 }
 
 /// Fetches the pieces with these numbers (runs without their ends) from the data file `path`, unpacks them,
@@ -82,9 +94,9 @@ pub async fn fetch(
 }
 
 /// What goes on of a part of the data file that begins with the first of these pieces.
-async fn unpack(wanted: Arc<[(u32, Piece)]>, text: Vec<u8>) -> Result<Vec<u8>, String> {
+async fn unpack(wanted: Arc<[(u32, Piece)]>, text: Vec<u8>) -> Result<Vec<u8>, PartError> {
     let unpacked = spawn_blocking(move || {
-        let mut unpacker = Unpacker::new().map_err(|error| error.to_string())?;
+        let mut unpacker = Unpacker::new().map_err(PartError::Decompressor)?;
         let lengths = wanted.iter().map(|(_, piece)| 4 + piece.length as usize);
         let mut all = vec![0; lengths.sum()];
         let mut rest = all.as_mut_slice();
@@ -95,13 +107,13 @@ async fn unpack(wanted: Arc<[(u32, Piece)]>, text: Vec<u8>) -> Result<Vec<u8>, S
             let (head, after) = take(&mut rest).split_at_mut(4);
             let (place, after) = after.split_at_mut(piece.length as usize);
             let ready = unpacker.unpack(piece, packed, place);
-            ready.map_err(|why| format!("piece {number} is not what was signed: {why}"))?;
+            ready.map_err(|source| PartError::Piece { number: *number, source })?;
             head.copy_from_slice(&number.to_be_bytes());
             rest = after;
         }
         Ok(all)
     });
-    unpacked.await.unwrap_or_else(|error| Err(error.to_string()))
+    unpacked.await.map_err(PartError::Task)?
 }
 
 /// One request, for pieces that lie near each other.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    fmt::Display,
     ops::Range,
     sync::{
         Arc, Mutex, PoisonError,
@@ -12,12 +13,14 @@ use std::{
 
 use futures_util::stream;
 use lockkeeper_channel::{FetchError, Reason};
-use lockkeeper_http as http;
+use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Client, Response, StatusCode, header, redirect};
 use sync_wrapper::SyncStream;
 use tokio::time::{Instant, sleep, timeout};
 use tough::{Bytes, Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
 use url::Url;
+
+use crate::DownloadError;
 
 /// How many times a request may be sent elsewhere.
 const HOPS: usize = 5;
@@ -93,16 +96,15 @@ impl Remote {
         mirrors: &[Url],
         ca_file: Option<&std::path::Path>,
         manners: Manners,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DownloadError> {
         if mirrors.is_empty() {
-            return Err("it has no address".to_owned());
+            return Err(DownloadError::NoMirror);
         }
         let connect = manners.silence;
-        let builder = http::builder(ca_file)
-            .map_err(|error| error.to_string())?
+        let builder = http::builder(ca_file)?
             .connect_timeout(connect)
             .redirect(redirect::Policy::custom(follow));
-        let client = builder.build().map_err(|error| http::cause(&error))?;
+        let client = builder.build().map_err(HttpError::Request)?;
         Ok(Self {
             client,
             mirrors: Arc::new(Mutex::new(mirrors.iter().cloned().collect())),
@@ -136,15 +138,15 @@ impl Remote {
     /// three times, with pauses between, as long as something comes.
     ///
     /// # Errors
-    /// In words, when no mirror has sent all of it as it should be.
-    pub async fn part<T, F>(
+    /// When no mirror has sent all of it as it should be.
+    pub(crate) async fn part<T, E: Display, F>(
         &self,
         path: &str,
         part: Range<u64>,
         judge: impl Fn(Vec<u8>) -> F,
-    ) -> Result<T, String>
+    ) -> Result<T, FetchError>
     where
-        F: Future<Output = Result<T, String>>,
+        F: Future<Output = Result<T, E>>,
     {
         let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
         let mut download = self.download(path.to_owned());
@@ -158,7 +160,7 @@ impl Remote {
                 Err(error) => {
                     let comes = !text.is_empty() || self.serves.load(Ordering::Relaxed);
                     if round == ROUNDS || !comes {
-                        return Err(error.said);
+                        return Err(error);
                     }
                     sleep(self.manners.silence / 10 * round).await;
                     round += 1;
@@ -177,7 +179,7 @@ impl Remote {
                 }
                 // Whose fault that is shows when one has sent all of it.
                 Err(_) if download.is_mixed => download.ask_alone(),
-                Err(why) => download.give_up(&why),
+                Err(why) => download.give_up(why),
             }
             download.begin_again(part.start);
         }
@@ -306,7 +308,7 @@ impl Download {
     }
 
     /// Leaves the mirror that answers now for the next one.
-    fn give_up(&mut self, why: &str) {
+    fn give_up(&mut self, why: impl Display) {
         if let Some((mirror, _)) = self.answer.take() {
             self.remote.put_last(&mirror);
             self.last = FetchError::new(Reason::TooShort, format!("{mirror}: {why}"));

@@ -13,9 +13,9 @@ use lockkeeper_channel::{
 use lockkeeper_config::settings::Channel;
 use lockkeeper_core::{
     channel::{
-        allowed::{Allowed, Lack},
+        allowed::{Allowed, Lack, NewerVersions},
         choose::Node,
-        followed::{Memory, Report, SCHEMA, Source},
+        followed::{Memory, Report, RolledBack, SCHEMA, Source},
         paced::Paced,
         pins::Pin,
         release::Release,
@@ -177,7 +177,8 @@ pub async fn follow(
         let sets = || release.usable_sets(&system, &variants);
         let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
         image = sets().find_map(|set| Some((set.image.clone()?, has_packages)));
-        Allowed::by(name, release, &system, &variants, back)
+        let newer = if back { NewerVersions::Replace } else { NewerVersions::Keep };
+        Allowed::by(name, release, &system, &variants, newer)
     } else {
         let why = report.held.first().cloned();
         Allowed::nothing(why.unwrap_or_else(|| format!("{name} has no release for this node")))
@@ -328,7 +329,7 @@ pub fn against(
     let Some(source) = plans::source(layout, id)? else {
         return Ok(Some("a channel is followed, and it is of no release: check again".to_owned()));
     };
-    Ok(places.recall()?.against(&source, now))
+    Ok(places.recall()?.against(&source, now).map(|obstacle| obstacle.to_string()))
 }
 
 /// A plan is rolled back: its release is not tried again here.
@@ -338,7 +339,11 @@ pub fn against(
 pub fn deny(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
     let Some(source) = plans::source(layout, id)? else { return Ok(()) };
     let mut memory = places.recall()?;
-    if memory.deny(source.version, id.clone(), plans::confirmed_at(layout, id)?.is_some()) {
+    let when = match plans::confirmed_at(layout, id)? {
+        Some(_) => RolledBack::AfterConfirmation,
+        None => RolledBack::BeforeConfirmation,
+    };
+    if memory.deny(source.version, id.clone(), when) {
         places.remember(&memory)?;
     }
     Ok(())

@@ -61,8 +61,8 @@ pub enum WorkloadError {
     #[error("images are being pulled: ask again when that has ended")]
     Pulling,
     /// An upgrade of the distribution is not done.
-    #[error("{0}")]
-    Upgrade(String),
+    #[error(transparent)]
+    Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmError),
     /// A slot could not be written.
     #[error("{0}")]
     Slots(String),

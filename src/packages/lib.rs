@@ -65,8 +65,10 @@ impl Wanted {
     pub fn rules(&self, layout: &Layout) -> Result<Rules, PackageError> {
         let packages = &self.packages;
         let rules = Rules::of(&packages.origins, distribution(layout));
-        let mut rules =
-            rules.map_err(|said| PackageError::Said { doing: "choosing packages", said })?;
+        let mut rules = rules.map_err(|error| PackageError::Said {
+            doing: "choosing packages",
+            said: error.to_string(),
+        })?;
         rules.allow.clone_from(&packages.allow);
         rules.deny.clone_from(&packages.deny);
         rules.new_dependencies = packages.new_dependencies == NewDependencies::Allow;

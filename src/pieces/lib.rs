@@ -95,6 +95,25 @@ fn length(piece: &[u8]) -> u32 {
     u32::try_from(piece.len()).unwrap_or(u32::MAX)
 }
 
+/// Why compressed data is not the piece that the index describes.
+#[derive(Debug, thiserror::Error)]
+pub enum UnpackError {
+    /// The data is not a zstd frame of at most the piece's length.
+    #[error("it cannot be decompressed: {0}")]
+    Decompress(#[source] io::Error),
+    /// The piece is too short.
+    #[error("it has {found} bytes and not {expected}")]
+    Length {
+        /// Bytes after decompression.
+        found: usize,
+        /// Bytes according to the index.
+        expected: usize,
+    },
+    /// The piece has another digest.
+    #[error("it is another")]
+    Digest,
+}
+
 /// Takes pieces out of what a data file has of them.
 pub struct Unpacker(Decompressor<'static>);
 
@@ -108,16 +127,18 @@ impl Unpacker {
     }
 
     /// Puts the piece into `place`, which has its length, if it is the one that the index has.
-    ///
-    /// # Errors
-    /// In words, when it is not.
-    pub fn unpack(&mut self, piece: &Piece, packed: &[u8], place: &mut [u8]) -> Result<(), String> {
+    pub fn unpack(
+        &mut self,
+        piece: &Piece,
+        packed: &[u8],
+        place: &mut [u8],
+    ) -> Result<(), UnpackError> {
         let length = self.0.decompress_to_buffer(packed, place);
-        let length = length.map_err(|error| format!("it cannot be decompressed: {error}"))?;
+        let length = length.map_err(UnpackError::Decompress)?;
         if length != place.len() {
-            return Err(format!("it has {length} bytes and not {}", place.len()));
+            return Err(UnpackError::Length { found: length, expected: place.len() });
         }
-        if digest(place) == piece.digest { Ok(()) } else { Err("it is another".to_owned()) }
+        if digest(place) == piece.digest { Ok(()) } else { Err(UnpackError::Digest) }
     }
 }
 
@@ -195,7 +216,7 @@ mod tests {
             Unpacker::new().unwrap().unpack(&piece, packed, &mut place).map(|()| place)
         };
         assert_eq!(unpack(right, &packed).unwrap(), whole);
-        let said = |piece: Piece, packed: &[u8]| unpack(piece, packed).unwrap_err();
+        let said = |piece: Piece, packed: &[u8]| unpack(piece, packed).unwrap_err().to_string();
         assert!(
             said(Piece { length: 29_999, ..right }, &packed).contains("cannot be decompressed")
         );

@@ -4,7 +4,7 @@ use std::{
     env,
     fs::File,
     io::{self, Seek as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use lockkeeper_host::digest;
-use lockkeeper_http as http;
+use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Body, Client, Response, StatusCode, header::CONTENT_LENGTH};
 use rusty_s3::{Bucket as Place, Credentials, S3Action, UrlStyle};
 use sync_wrapper::SyncStream;
@@ -36,6 +36,64 @@ const LONGEST: usize = 1 << 20;
 /// Where a file's digest is kept beside it: what a server makes of it (`ETag`) need not be one.
 const DIGEST: &str = "x-amz-meta-sha256";
 
+/// Why a bucket cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum BucketError {
+    /// This target has an invalid bucket name.
+    #[error("{0}: a bucket has letters, digits, dots and dashes")]
+    Name(String),
+    /// A credential is not set.
+    #[error("{target}: {name} is not in the environment")]
+    MissingVariable {
+        /// The bucket's address.
+        target: String,
+        /// The variable.
+        name: &'static str,
+    },
+    /// This endpoint is not a URL.
+    #[error("{0}: {1}")]
+    EndpointUrl(String, #[source] url::ParseError),
+    /// This endpoint is a URL that cannot hold a bucket.
+    #[error("{0}: {1}")]
+    Endpoint(String, #[source] rusty_s3::BucketError),
+    /// The client cannot be set up, or a request failed.
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// This file cannot be read.
+    #[error("{0}: {1}")]
+    File(PathBuf, #[source] io::Error),
+    /// A file exceeds the limit of one upload.
+    #[error("{name} has {size} bytes, and a bucket takes 5 GiB in one file")]
+    TooLarge {
+        /// The file's name in the channel.
+        name: String,
+        /// Its size in bytes.
+        size: u64,
+    },
+    /// The server refused a request.
+    #[error(
+        "{object}: {status}{}",
+        .message.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
+    )]
+    Refused {
+        /// The object's key.
+        object: String,
+        /// The response's status.
+        status: StatusCode,
+        /// The server's explanation.
+        message: Option<String>,
+    },
+}
+
+/// Whether caches may keep an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caching {
+    /// The contents under this name never change.
+    Immutable,
+    /// The object is replaced when the channel changes.
+    Revalidate,
+}
+
 /// A folder in a bucket.
 pub struct Bucket {
     place: Place,
@@ -50,21 +108,22 @@ impl Bucket {
     /// than Amazon's.
     ///
     /// # Errors
-    /// In words, when something of that is missing or wrong.
+    /// When something of that is missing or wrong.
     #[allow(clippy::disallowed_methods)] // that these are in the environment is part of the protocol
-    pub fn of_environment(target: &str) -> Result<Self, String> {
+    pub fn of_environment(target: &str) -> Result<Self, BucketError> {
         Self::new(target, |name| env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
-    fn new(target: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+    fn new(target: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, BucketError> {
         let path = target.strip_prefix(SCHEME).unwrap_or(target);
         let (name, folder) = path.split_once('/').unwrap_or((path, ""));
         let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if name.is_empty() || !name.chars().all(plain) {
-            return Err(format!("{target}: a bucket has letters, digits, dots and dashes"));
+            return Err(BucketError::Name(target.to_owned()));
         }
-        let needed = |name: &str| {
-            setting(name).ok_or_else(|| format!("{target}: {name} is not in the environment"))
+        let needed = |name: &'static str| {
+            setting(name)
+                .ok_or_else(|| BucketError::MissingVariable { target: target.to_owned(), name })
         };
         let (key, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?);
         let credentials = match setting("AWS_SESSION_TOKEN") {
@@ -78,37 +137,36 @@ impl Bucket {
         let alone = other.is_some() || name.contains('.');
         let style = if alone { UrlStyle::Path } else { UrlStyle::VirtualHost };
         let server = other.unwrap_or_else(|| format!("https://s3.{region}.{}", domain(&region)));
-        let url = Url::parse(&server).map_err(|error| format!("{server}: {error}"))?;
+        let url =
+            Url::parse(&server).map_err(|error| BucketError::EndpointUrl(server.clone(), error))?;
         let place = Place::new(url, style, name.to_owned(), region);
-        let place = place.map_err(|error| format!("{server}: {error}"))?;
+        let place = place.map_err(|error| BucketError::Endpoint(server, error))?;
         // A redirection would need another signature.
-        let client = http::builder(None)
-            .map_err(|error| error.to_string())?
-            .redirect(reqwest::redirect::Policy::none());
-        let client = client.timeout(LIMIT).build().map_err(|error| http::cause(&error))?;
+        let client = http::builder(None)?.redirect(reqwest::redirect::Policy::none());
+        let client = client.timeout(LIMIT).build().map_err(HttpError::Request)?;
         let folder = folder.trim_matches('/');
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         Ok(Self { place, credentials, prefix, client })
     }
 
     /// Has the bucket have a file; `false` when it had the very same already. `digest`: its SHA-256, where
-    /// that is known. `fixed`: what has that name never changes, so that everybody may keep it.
+    /// that is known.
     ///
     /// # Errors
-    /// In words, what the server, or the way to it, has against that.
+    /// When the file cannot be read, or the upload fails.
     pub async fn put(
         &self,
         name: &str,
         file: &Path,
         digest: Option<&str>,
-        fixed: bool,
-    ) -> Result<bool, String> {
+        caching: Caching,
+    ) -> Result<bool, BucketError> {
         let object = format!("{}{name}", self.prefix);
-        let failed = |error: io::Error| format!("{}: {error}", file.display());
+        let failed = |error: io::Error| BucketError::File(file.to_owned(), error);
         let mut content = File::open(file).map_err(failed)?;
         let size = content.metadata().map_err(failed)?.len();
         if size > LARGEST {
-            return Err(format!("{name} has {size} bytes, and a bucket takes 5 GiB in one file"));
+            return Err(BucketError::TooLarge { name: name.to_owned(), size });
         }
         let digest = match digest {
             Some(digest) => digest.to_owned(),
@@ -118,7 +176,10 @@ impl Bucket {
             return Ok(false);
         }
         let mut action = self.place.put_object(Some(&self.credentials), &object);
-        let keeping = if fixed { "max-age=31536000, immutable" } else { "no-cache" };
+        let keeping = match caching {
+            Caching::Immutable => "max-age=31536000, immutable",
+            Caching::Revalidate => "no-cache",
+        };
         let is_document = name.rsplit('.').next() == Some("json");
         let kind = if is_document { "application/json" } else { "application/octet-stream" };
         let headers = [("cache-control", keeping), ("content-type", kind), (DIGEST, &digest)];
@@ -132,7 +193,7 @@ impl Bucket {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let answer = request.send().await.map_err(|error| http::cause(&error))?;
+        let answer = request.send().await.map_err(HttpError::Request)?;
         if answer.status().is_success() {
             return Ok(true);
         }
@@ -149,10 +210,10 @@ impl Bucket {
     }
 
     /// Whether there is an object of this name that was put with this digest, and has this size.
-    async fn has(&self, object: &str, digest: &str, size: u64) -> Result<bool, String> {
+    async fn has(&self, object: &str, digest: &str, size: u64) -> Result<bool, BucketError> {
         let action = self.place.head_object(Some(&self.credentials), object);
         let answer = self.client.head(action.sign(LIMIT)).send().await;
-        let answer = answer.map_err(|error| http::cause(&error))?;
+        let answer = answer.map_err(HttpError::Request)?;
         match answer.status() {
             StatusCode::NOT_FOUND => Ok(false),
             status if status.is_success() => {
@@ -189,7 +250,7 @@ fn body(file: File, size: u64) -> Body {
 }
 
 /// What a server says, which is XML with a sentence in it.
-async fn refused(object: &str, answer: Response) -> String {
+async fn refused(object: &str, answer: Response) -> BucketError {
     let status = answer.status();
     let body = http::body(answer, MOST).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&body);
@@ -197,8 +258,8 @@ async fn refused(object: &str, answer: Response) -> String {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         Some(rest.split_once('<')?.0.to_owned())
     };
-    let said = part("Message").or_else(|| part("Code"));
-    said.map_or_else(|| format!("{object}: {status}"), |said| format!("{object}: {status}: {said}"))
+    let message = part("Message").or_else(|| part("Code"));
+    BucketError::Refused { object: object.to_owned(), status, message }
 }
 
 #[cfg(test)]
@@ -209,7 +270,7 @@ mod tests {
         let setting = |name: &str| {
             settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        let bucket = Bucket::new(target, setting)?;
+        let bucket = Bucket::new(target, setting).map_err(|error| error.to_string())?;
         Ok(bucket.place.object_url(&format!("{}x.json", bucket.prefix)).to_string())
     }
 

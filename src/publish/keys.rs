@@ -20,10 +20,29 @@ pub(crate) struct KeyFile(PathBuf);
 
 /// A key file that cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{path}: {said}")]
+#[error("{path}: {problem}")]
 pub struct KeyError {
     path: PathBuf,
-    said: String,
+    problem: Problem,
+}
+
+/// What is wrong with a key file.
+#[derive(Debug, thiserror::Error)]
+enum Problem {
+    #[error("no key could be made")]
+    Generate,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("others can read it (mode {mode:04o}): chmod 600 it")]
+    Readable { mode: u32 },
+    #[error(transparent)]
+    Pem(#[from] pem::PemError),
+    #[error("it has a {0}, not a {TAG}")]
+    OtherTag(String),
+    #[error("it is no Ed25519 key in PKCS#8")]
+    NotEd25519,
+    #[error("keys are not written by those who use them")]
+    ReadOnly,
 }
 
 impl KeyFile {
@@ -40,7 +59,7 @@ impl KeyFile {
     pub fn create(path: &Path) -> Result<Self, KeyError> {
         let key = Self::at(path);
         let pair = Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1());
-        let pair = pair.map_err(|_| key.error("no key could be made"))?;
+        let pair = pair.map_err(|_| key.error(Problem::Generate))?;
         let text = pem::encode(&pem::Pem::new(TAG, pair.as_ref()));
         let write = || -> io::Result<()> {
             let mut file =
@@ -48,7 +67,7 @@ impl KeyFile {
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
-        write().map_err(|error| key.error(error.to_string()))?;
+        write().map_err(|error| key.error(error))?;
         Ok(key)
     }
 
@@ -61,23 +80,21 @@ impl KeyFile {
     }
 
     fn pair(&self) -> Result<Ed25519KeyPair, KeyError> {
-        let about = fs::metadata(&self.0).map_err(|error| self.error(error.to_string()))?;
+        let about = fs::metadata(&self.0).map_err(|error| self.error(error))?;
         let mode = about.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
-            let said = format!("others can read it (mode {mode:04o}): chmod 600 it");
-            return Err(self.error(said));
+            return Err(self.error(Problem::Readable { mode }));
         }
-        let text = fs::read(&self.0).map_err(|error| self.error(error.to_string()))?;
-        let parsed = pem::parse(text).map_err(|error| self.error(error.to_string()))?;
+        let text = fs::read(&self.0).map_err(|error| self.error(error))?;
+        let parsed = pem::parse(text).map_err(|error| self.error(error))?;
         if parsed.tag() != TAG {
-            return Err(self.error(format!("it has a {}, not a {TAG}", parsed.tag())));
+            return Err(self.error(Problem::OtherTag(parsed.tag().to_owned())));
         }
-        Ed25519KeyPair::from_pkcs8(parsed.contents())
-            .map_err(|_| self.error("it is no Ed25519 key in PKCS#8"))
+        Ed25519KeyPair::from_pkcs8(parsed.contents()).map_err(|_| self.error(Problem::NotEd25519))
     }
 
-    fn error(&self, said: impl Into<String>) -> KeyError {
-        KeyError { path: self.0.clone(), said: said.into() }
+    fn error(&self, problem: impl Into<Problem>) -> KeyError {
+        KeyError { path: self.0.clone(), problem: problem.into() }
     }
 }
 
@@ -88,7 +105,7 @@ impl KeySource for KeyFile {
     }
 
     async fn write(&self, _: &str, _: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
-        Err(Box::new(self.error("keys are not written by those who use them")))
+        Err(Box::new(self.error(Problem::ReadOnly)))
     }
 }
 

@@ -103,12 +103,10 @@ impl Publisher {
         now: Timestamp,
     ) -> Result<Self> {
         if folder.join("public").exists() {
-            let said = format!("{} has a channel already", folder.display());
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::Exists(folder.to_owned()));
         }
         if threshold == 0 || threshold > roots as u64 {
-            let said = format!("{threshold} of {roots} root keys: that cannot be fulfilled");
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::Threshold { threshold, roots });
         }
         for made in ["keys", "public/metadata", "public/targets"] {
             let path = folder.join(made);
@@ -177,8 +175,10 @@ impl Publisher {
     /// When there is no such channel.
     pub fn listing(&self, name: &str) -> Result<Listing> {
         let Some(text) = self.text(&listing_name(name))? else {
-            let said = format!("there is no channel {name:?}; there are: {}", self.channels());
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::UnknownChannel {
+                name: name.to_owned(),
+                known: self.names(),
+            });
         };
         Listing::parse(&text, name).map_err(|source| document(format!("channel {name}"), source))
     }
@@ -191,12 +191,6 @@ impl Publisher {
         let Some(text) = self.text(&release_name(version))? else { return Ok(None) };
         let release = Release::parse(&text, version);
         release.map(Some).map_err(|source| document(format!("release {version}"), source))
-    }
-
-    /// The names of all channels, for people.
-    #[must_use]
-    pub fn channels(&self) -> String {
-        self.names().join(", ")
     }
 
     /// The names of all channels.
@@ -238,8 +232,7 @@ impl Publisher {
     pub fn put_release(&mut self, release: &Release) -> Result<()> {
         let version = &release.version;
         if self.release(version)?.is_some_and(|known| known != *release) {
-            let said = format!("there is another release {version}: releases do not change");
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::ReleaseExists(version.clone()));
         }
         let text = encode(release);
         Release::parse(&text, version)
@@ -260,7 +253,7 @@ impl Publisher {
         let open = || File::open(image).map_err(failed(image));
         let size = open()?.metadata().map_err(failed(image))?.len();
         may_be_image(version, size)
-            .map_err(|why| PublishError::Refused(format!("{}: {why}", image.display())))?;
+            .map_err(|error| PublishError::Image(image.to_owned(), error))?;
         let sha256 = digest::sha256(&mut open()?, |_| Ok(())).map_err(failed(image))?;
         let made = SystemImage { version: version.to_owned(), sha256, size };
         let (index, data) = (index_name(&made), data_name(&made));
@@ -272,8 +265,7 @@ impl Publisher {
         let mut file = File::create(&part).map_err(failed(&part))?;
         let packed = pieces::pack(&mut open()?, &mut file).map_err(failed(image))?;
         if packed.sha256 != made.sha256 {
-            let said = format!("{} has changed meanwhile", image.display());
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::ImageChanged(image.to_owned()));
         }
         file.sync_all().map_err(failed(&part))?;
         let digest = packed.data_sha256;
@@ -290,7 +282,7 @@ impl Publisher {
     /// Puts a file in, under a plain name.
     fn put(&mut self, name: String, text: Vec<u8>) -> Result<()> {
         if !lockkeeper_core::channel::release::plain(&name) {
-            return Err(PublishError::Refused(format!("{name:?} is no name for a file")));
+            return Err(PublishError::FileName(name));
         }
         let digest = hex(&Sha256::digest(&text));
         let target = json!({ "length": text.len(), "hashes": { "sha256": digest } });
@@ -342,12 +334,7 @@ impl Publisher {
             return Ok(now + self.lifetimes.release);
         }
         if until <= now {
-            let said = format!(
-                "releases were signed until {until}, and nobody believes them any more: {} has to be there for \
-                 another signature",
-                key.display()
-            );
-            return Err(PublishError::Refused(said));
+            return Err(PublishError::Expired { until, key });
         }
         self.renew(now).await?;
         Ok(until)
@@ -411,7 +398,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
 fn version_in<T: Serialize>(document: &Signed<T>, name: &str) -> Result<u64> {
     let value = serde_json::to_value(document).unwrap_or_default();
     let version = value["signed"]["meta"][name]["version"].as_u64();
-    version.ok_or_else(|| PublishError::Refused(format!("the metadata does not name {name}")))
+    version.ok_or_else(|| PublishError::NotInMetadata(name.to_owned()))
 }
 
 /// The highest number that a root has here.
@@ -424,10 +411,5 @@ fn newest_root(folder: &Path) -> Result<u64> {
     let number =
         |name: std::ffi::OsString| name.to_str()?.strip_suffix(".root.json")?.parse::<u64>().ok();
     let numbers = entries.into_iter().flatten().filter_map(|entry| number(entry.ok()?.file_name()));
-    numbers.max().ok_or_else(|| {
-        PublishError::Refused(format!(
-            "{} has no channel: rebootctl channel init",
-            folder.display()
-        ))
-    })
+    numbers.max().ok_or_else(|| PublishError::NotInitialized(folder.to_owned()))
 }

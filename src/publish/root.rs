@@ -84,8 +84,7 @@ fn enough(root: &Root, signed: &Signed<Root>) -> Result<()> {
     if have as u64 >= need {
         return Ok(());
     }
-    let said = format!("{have} root keys are here, {need} must sign: name the others' files");
-    Err(PublishError::Refused(said))
+    Err(PublishError::TooFewRootKeys { have, need })
 }
 
 /// Keys that sign for nothing are not carried on.

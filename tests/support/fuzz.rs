@@ -10,7 +10,7 @@ use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::Client, folder::Folder};
 use lockkeeper_core::{
     channel::{
-        allowed::Allowed,
+        allowed::{Allowed, NewerVersions},
         choose::{Node, choose},
         graph::Graph,
         index::Index,
@@ -93,7 +93,8 @@ pub fn release(data: &[u8]) {
         let id = set.distribution.clone();
         let codename = set.codename.clone();
         let system = Distribution { id, codename, ..Distribution::default() };
-        let allowed = Allowed::by("stable", &release, &(system, set.arch.clone()), &[], false);
+        let allowed =
+            Allowed::by("stable", &release, &(system, set.arch.clone()), &[], NewerVersions::Keep);
         for package in &set.packages {
             let word = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
             assert!(word(&package.name) && word(&package.arch) && word(&package.version));
@@ -142,9 +143,9 @@ pub fn omaha(data: &[u8]) {
                 assert_eq!(response.check.unwrap().versions, [version.to_string()]);
             }
             Ok(Offer::Nothing(_) | Offer::Underway) => {}
-            Err(why) => said(why),
+            Err(why) => said(why.to_string()),
         },
-        Err(why) => said(why),
+        Err(why) => said(why.to_string()),
     }
 }
 
@@ -228,7 +229,7 @@ pub fn template(data: &[u8]) {
     let found = BTreeMap::from([("/a/b".to_owned(), "1".to_owned())]);
     let keys = Keys::below("", &["/a".to_owned()], &found);
     if let Err(error) = template.render(&Value::Nothing, &keys) {
-        assert!(!error.what.is_empty());
+        assert!(!error.to_string().ends_with(": "));
     }
 }
 

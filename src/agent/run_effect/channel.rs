@@ -68,7 +68,7 @@ async fn ask(
         Pacer::Graph(url) if wants => {
             let (name, arch) = (&channel.name, std::env::consts::ARCH);
             let who = Asking { channel: name, node: &context.node, arch, current };
-            graph::ask(url, channel.ca_file.as_deref(), who).await
+            graph::ask(url, channel.ca_file.as_deref(), who).await.map_err(|error| chain(&error))
         }
         Pacer::Omaha { .. } => context.omaha.ask(channel, current, wants).await,
         Pacer::Graph(url) => Ok(Paced { by: url.to_string(), ..Paced::default() }),
@@ -77,6 +77,7 @@ async fn ask(
 
 pub(super) fn remote(context: &Context, channel: &Channel) -> Result<Remote, String> {
     Remote::new(&channel.urls, channel.ca_file.as_deref(), manners(context))
+        .map_err(|error| chain(&error))
 }
 
 /// Fetches the index of an image into the spool. Answers with it, and with where the pieces are.
@@ -86,7 +87,9 @@ pub(super) async fn bring_index(
     image: &SystemImage,
 ) -> Result<(Index, String), String> {
     let folder = context.state_dir.join("channel");
-    bring::bring_index(&folder, channel, &manners(context), image).await
+    bring::bring_index(&folder, channel, &manners(context), image)
+        .await
+        .map_err(|error| chain(&error))
 }
 
 fn manners(context: &Context) -> Manners {
@@ -96,7 +99,9 @@ fn manners(context: &Context) -> Manners {
 
 /// Fetches what a node may have, by what it knows, into the spool.
 async fn bring(context: &Context, channel: &Channel, node: &Node) -> Result<Look, String> {
-    bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node).await
+    bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node)
+        .await
+        .map_err(|error| chain(&error))
 }
 
 /// Shows what the executor has found, and what stood in the way of seeing more.

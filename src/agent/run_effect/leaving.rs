@@ -18,6 +18,7 @@ use lockkeeper_core::{
     error::chain,
     lock::quorum::Aside,
     packages::plan::PlanId,
+    packages::unfinished::BrokenPackages,
     workloads::health::{Awaited, Evidence},
 };
 use lockkeeper_host::{clock, command::FETCH_UNITS, node, power};
@@ -101,8 +102,9 @@ async fn find_blockers(
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.inhibitors().await;
     let mut blockers = blockers(&systemd, wish).await;
+    let broken = if repairs { BrokenPackages::Repair } else { BrokenPackages::Block };
     blockers.extend(match context.packages().await {
-        Ok(seen) => seen.blockers(repairs).to_vec(),
+        Ok(seen) => seen.blockers(broken).to_vec(),
         Err(why) => vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why })],
     });
     blockers.push(Blocker::new(Kind::Work, at_work(context).await));

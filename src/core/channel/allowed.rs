@@ -22,6 +22,48 @@ pub struct Lack<'a> {
     pub wanted: &'a Package,
 }
 
+/// What becomes of installed packages that are newer than those of the release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewerVersions {
+    /// They stay.
+    Keep,
+    /// They are downgraded.
+    Replace,
+}
+
+/// Why a release does not allow a package.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Exclusion<'a> {
+    /// Nothing is allowed, for the reason given to [`Allowed::nothing`].
+    #[error("{0}")]
+    Everything(&'a str),
+    /// This release does not list the package.
+    #[error("{0} does not have it")]
+    NotListed(&'a str),
+    /// The release lists another version.
+    #[error("{release} has {version}")]
+    OtherVersion {
+        /// The release and its channel.
+        release: &'a str,
+        /// The version that it lists.
+        version: &'a str,
+    },
+    /// This release lists another digest.
+    #[error("the archive's file of it is not the one that {0} has")]
+    OtherFile(&'a str),
+    /// The digest differs, and the release has no set for the machine's CPU variant.
+    #[error(
+        "the archive's file of it is not the one that {release} has; this machine takes {variant} \
+         packages, so the release needs a set for {variant}"
+    )]
+    OtherVariant {
+        /// The release and its channel.
+        release: &'a str,
+        /// The machine's CPU variant.
+        variant: &'a str,
+    },
+}
+
 /// What a node may install by the channel that it follows; of no other package is anything installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Allowed {
@@ -39,15 +81,14 @@ pub struct Allowed {
 }
 
 impl Allowed {
-    /// What a release has for a system. One that has nothing for it allows nothing. `back`: whether
-    /// newer versions are to be replaced by those of the release.
+    /// What a release has for a system. One that has nothing for it allows nothing.
     #[must_use]
     pub fn by(
         channel: &str,
         release: &Release,
         system: &(Distribution, String),
         variants: &[String],
-        back: bool,
+        newer: NewerVersions,
     ) -> Self {
         let (distribution, arch) = system;
         let version = &release.version;
@@ -63,7 +104,7 @@ impl Allowed {
             packages: Some(packages.collect()),
             native: arch.clone(),
             missing_variant: variants.first().filter(|variant| **variant != set.arch).cloned(),
-            back,
+            back: newer == NewerVersions::Replace,
             archives: set.archives.clone(),
         }
     }
@@ -100,12 +141,14 @@ impl Allowed {
 
     /// Why `version` of `package` (`name:arch`) may not be installed; `None` when it may.
     #[must_use]
-    pub fn objection(&self, package: &str, version: &str) -> Option<String> {
-        let Some(packages) = &self.packages else { return Some(self.words.clone()) };
+    pub fn objection(&self, package: &str, version: &str) -> Option<Exclusion<'_>> {
+        let Some(packages) = &self.packages else {
+            return Some(Exclusion::Everything(&self.words));
+        };
         match packages.get(package) {
-            None => Some(format!("{} does not have it", self.words)),
+            None => Some(Exclusion::NotListed(&self.words)),
             Some(known) if known.version != version => {
-                Some(format!("{} has {}", self.words, known.version))
+                Some(Exclusion::OtherVersion { release: &self.words, version: &known.version })
             }
             Some(_) => None,
         }
@@ -113,16 +156,14 @@ impl Allowed {
 
     /// Why a file of a version that may be installed may not be.
     #[must_use]
-    pub fn file_objection(&self, package: &str, sha256: Option<&str>) -> Option<String> {
+    pub fn file_objection(&self, package: &str, sha256: Option<&str>) -> Option<Exclusion<'_>> {
         let known = self.packages.as_ref()?.get(package)?;
         let same = sha256.is_some_and(|sha256| sha256.eq_ignore_ascii_case(&known.sha256));
-        let advice = self.missing_variant.as_ref().map_or_else(String::new, |variant| {
-            format!(
-                "; this machine takes {variant} packages, so the release needs a set for {variant}"
-            )
-        });
-        let words = &self.words;
-        (!same).then(|| format!("the archive's file of it is not the one that {words} has{advice}"))
+        let release = &self.words;
+        (!same).then(|| match &self.missing_variant {
+            Some(variant) => Exclusion::OtherVariant { release, variant },
+            None => Exclusion::OtherFile(release),
+        })
     }
 
     /// Whether two names (`name:arch`) are of one installed package, which may be for each architecture
@@ -179,7 +220,7 @@ mod tests {
     }
 
     fn allowed(codename: &str) -> Allowed {
-        Allowed::by("stable", &release(), &system(codename), &[], false)
+        Allowed::by("stable", &release(), &system(codename), &[], NewerVersions::Keep)
     }
 
     fn release() -> Release {
@@ -205,8 +246,9 @@ mod tests {
     fn a_machine_with_a_cpu_variant_prefers_the_set_of_that_variant() {
         let (plain, fast, variants) = ("0f".repeat(32), "1f".repeat(32), ["amd64v3".to_owned()]);
         let objection = |release: &Release, variants: &[String], sha256: &str| {
-            Allowed::by("stable", release, &system("bookworm"), variants, false)
+            Allowed::by("stable", release, &system("bookworm"), variants, NewerVersions::Keep)
                 .file_objection("openssl:amd64", Some(sha256))
+                .map(|why| why.to_string())
         };
         let mut release = release();
         assert_eq!(objection(&release, &variants, &plain), None);
@@ -222,7 +264,9 @@ mod tests {
     #[test]
     fn only_what_the_release_has_may_be_installed_in_just_that_version() {
         let allowed = allowed("bookworm");
-        let said = |package: &str, version: &str| allowed.objection(package, version);
+        let said = |package: &str, version: &str| {
+            allowed.objection(package, version).map(|why| why.to_string())
+        };
         assert_eq!(said("openssl:amd64", "3.0.14"), None);
         assert_eq!(
             said("openssl:amd64", "3.0.15").unwrap(),
@@ -248,7 +292,7 @@ mod tests {
         let allowed = allowed("trixie");
         let why = "release 2026.9.0 of stable has nothing for debian trixie (amd64)";
         assert_eq!(allowed.why_nothing(), Some(why));
-        assert_eq!(allowed.objection("openssl:amd64", "3.0.14").as_deref(), Some(why));
+        assert_eq!(allowed.objection("openssl:amd64", "3.0.14").unwrap().to_string(), why);
     }
 
     #[test]

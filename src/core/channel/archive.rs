@@ -35,7 +35,38 @@ pub struct Archive {
 #[error(
     "{0}; write it like \"deb [check-valid-until=no] https://snapshot.example.com/debian/2026 bookworm main\""
 )]
-pub struct NoArchive(String);
+pub struct NoArchive(InvalidArchive);
+
+/// Why a release cannot contain an archive.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidArchive {
+    /// The line does not begin with `deb`.
+    #[error("{0:?} is no line of \"deb\"")]
+    NotDeb(String),
+    /// The line's options are not closed.
+    #[error("{0:?} has no \"]\"")]
+    OpenOptions(String),
+    /// An option is not allowed.
+    #[error("{line:?} has {option}, which a release must not have")]
+    Option {
+        /// The whole line.
+        line: String,
+        /// The option, with its value.
+        option: String,
+    },
+    /// The address is not a plain HTTP or HTTPS URL.
+    #[error("{0:?} is no address of an archive (http:// or https://)")]
+    Uri(String),
+    /// The suite is malformed, or does not fit the components.
+    #[error("{0:?} is no suite with components")]
+    Suite(String),
+    /// A component is malformed.
+    #[error("{0:?} is no component")]
+    Component(String),
+    /// `signed-by` names a file that others than root may control.
+    #[error("{0:?} is no file with keys directly below one of {directories}", directories = KEYRINGS.join(", "))]
+    Keyring(String),
+}
 
 impl Archive {
     /// Reads a line as sources.list(5) has it.
@@ -43,11 +74,10 @@ impl Archive {
     /// # Errors
     /// When it is none, or has an option that a release must not have.
     pub fn parse(line: &str) -> Result<Self, NoArchive> {
-        let wrong = |what: &str| NoArchive(format!("{line:?} {what}"));
-        let rest =
-            line.trim().strip_prefix("deb ").ok_or_else(|| wrong("is no line of \"deb\""))?;
+        let wrong = |variant: fn(String) -> InvalidArchive| NoArchive(variant(line.to_owned()));
+        let rest = line.trim().strip_prefix("deb ").ok_or_else(|| wrong(InvalidArchive::NotDeb))?;
         let (options, rest) = match rest.trim_start().strip_prefix('[') {
-            Some(rest) => rest.split_once(']').ok_or_else(|| wrong("has no \"]\""))?,
+            Some(rest) => rest.split_once(']').ok_or_else(|| wrong(InvalidArchive::OpenOptions))?,
             None => ("", rest),
         };
         let mut words = rest.split_whitespace().map(str::to_owned);
@@ -63,7 +93,10 @@ impl Archive {
             match option.split_once('=') {
                 Some(("signed-by", path)) => archive.signed_by = Some(path.to_owned()),
                 Some(("check-valid-until", "no")) => archive.may_be_expired = true,
-                _ => return Err(wrong(&format!("has {option}, which a release must not have"))),
+                _ => {
+                    let (line, option) = (line.to_owned(), option.to_owned());
+                    return Err(NoArchive(InvalidArchive::Option { line, option }));
+                }
             }
         }
         archive.check().map_err(NoArchive)?;
@@ -71,7 +104,7 @@ impl Archive {
     }
 
     /// What would mean something else to apt.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), InvalidArchive> {
         let word = |text: &str, more: &str| {
             !text.is_empty()
                 && text.len() <= 1000
@@ -79,26 +112,20 @@ impl Archive {
         };
         let rest = self.uri.strip_prefix("https://").or_else(|| self.uri.strip_prefix("http://"));
         if !rest.is_some_and(|rest| word(rest, "._~-/:+%@=,")) {
-            return Err(format!(
-                "{:?} is no address of an archive (http:// or https://)",
-                self.uri
-            ));
+            return Err(InvalidArchive::Uri(self.uri.clone()));
         }
         if !word(&self.suite, "._~-/+") || self.suite.ends_with('/') != self.components.is_empty() {
-            return Err(format!("{:?} is no suite with components", self.suite));
+            return Err(InvalidArchive::Suite(self.suite.clone()));
         }
         if let Some(odd) = self.components.iter().find(|component| !word(component, "._-/+")) {
-            return Err(format!("{odd:?} is no component"));
+            return Err(InvalidArchive::Component(odd.clone()));
         }
         let key = |path: &String| {
             let rest = KEYRINGS.iter().find_map(|folder| path.strip_prefix(folder));
             rest.is_some_and(|rest| word(rest, "._-+") && !rest.starts_with('.'))
         };
         match self.signed_by.as_ref().filter(|path| !key(path)) {
-            Some(path) => {
-                let folders = KEYRINGS.join(", ");
-                Err(format!("{path:?} is no file with keys directly below one of {folders}"))
-            }
+            Some(path) => Err(InvalidArchive::Keyring(path.clone())),
             None => Ok(()),
         }
     }

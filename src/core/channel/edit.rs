@@ -7,7 +7,7 @@ use semver::Version;
 
 use super::{
     listing::{Back, Listing, Offer},
-    rollout::Rollout,
+    rollout::{InvalidShare, Rollout},
 };
 
 /// How a release is to spread.
@@ -28,7 +28,7 @@ impl Pace {
 }
 
 /// What cannot be done, and why.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum EditError {
     /// The channel does not have the release.
     #[error("{channel} has no release {version}")]
@@ -54,9 +54,23 @@ pub enum EditError {
         /// Why it was.
         why: String,
     },
-    /// It is not what was asked for.
-    #[error("{0}")]
-    Refused(String),
+    /// The rollout is paused already.
+    #[error("the rollout of {0} stands still")]
+    Paused(Version),
+    /// The rollout has reached every node.
+    #[error("{0} is offered to everybody")]
+    Complete(Version),
+    /// A recall must lead to an older release.
+    #[error("{back_to} is not older than {version}")]
+    NotOlder {
+        /// The recalled release.
+        version: Version,
+        /// The release that nodes were to return to.
+        back_to: Version,
+    },
+    /// The share is out of range.
+    #[error(transparent)]
+    Share(#[from] InvalidShare),
 }
 
 impl Listing {
@@ -100,8 +114,7 @@ impl Listing {
     pub fn pause(&mut self, version: &Version, now: Timestamp) -> Result<f64, EditError> {
         let offer = self.offered(version)?;
         if matches!(offer.rollout, Rollout::Share(_)) {
-            let said = format!("the rollout of {version} stands still");
-            return Err(EditError::Refused(said));
+            return Err(EditError::Paused(version.clone()));
         }
         offer.rollout = offer.rollout.paused(now);
         Ok(offer.rollout.share(now))
@@ -116,8 +129,7 @@ impl Listing {
         not_recalled(offer)?;
         let share = offer.rollout.share(pace.start);
         if share >= 1.0 {
-            let said = format!("{version} is offered to everybody");
-            return Err(EditError::Refused(said));
+            return Err(EditError::Complete(version.clone()));
         }
         offer.rollout = pace.rollout(share);
         Ok(share)
@@ -131,9 +143,7 @@ impl Listing {
         let offer = self.offered(version)?;
         not_recalled(offer)?;
         let rollout = Rollout::Share(share);
-        if let Some(fault) = rollout.fault() {
-            return Err(EditError::Refused(fault));
-        }
+        rollout.check()?;
         offer.rollout = rollout;
         Ok(())
     }
@@ -155,7 +165,10 @@ impl Listing {
         }
         if let Some(back) = back_to {
             if back >= version {
-                return Err(EditError::Refused(format!("{back} is not older than {version}")));
+                return Err(EditError::NotOlder {
+                    version: version.clone(),
+                    back_to: back.clone(),
+                });
             }
             not_recalled(self.offered(back)?)?;
         }

@@ -50,6 +50,37 @@ pub struct Memory {
     pub latest: Option<Timestamp>,
 }
 
+/// Why a plan that was made from a release must not be begun.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReleaseObstacle {
+    /// The release failed here.
+    #[error("release {0} failed on this node (`rebootctl allow {0}` lets it be tried again)")]
+    Denied(Version),
+    /// The last check of the channel did not allow the release.
+    #[error("release {0} is not on offer here any more: check again")]
+    NotOffered(Version),
+    /// The channel was verified at this time, which is now in the future.
+    #[error("this machine's clock has gone back: it has been {0} already")]
+    ClockWentBack(Timestamp),
+    /// The channel's signatures have expired.
+    #[error("the channel that release {version} is of has expired at {until}: check again")]
+    Expired {
+        /// The plan's release.
+        version: Version,
+        /// When they expired.
+        until: Timestamp,
+    },
+}
+
+/// How far a plan had got when it was rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RolledBack {
+    /// Its cycle was still running.
+    BeforeConfirmation,
+    /// Its release counted as running here.
+    AfterConfirmation,
+}
+
 /// So far a clock may be put back without that being held against it.
 const DRIFT: Duration = Duration::from_secs(60);
 
@@ -101,31 +132,26 @@ impl Memory {
 
     /// Why a plan that was made from a release must not be begun now.
     #[must_use]
-    pub fn against(&self, source: &Source, now: Timestamp) -> Option<String> {
+    pub fn against(&self, source: &Source, now: Timestamp) -> Option<ReleaseObstacle> {
         let Source { version, until, .. } = source;
         if self.denied.contains(version) {
-            return Some(format!(
-                "release {version} failed on this node (`rebootctl allow {version}` lets it be tried again)"
-            ));
+            return Some(ReleaseObstacle::Denied(version.clone()));
         }
         if self.allowed.as_ref() != Some(version) {
-            return Some(format!("release {version} is not on offer here any more: check again"));
+            return Some(ReleaseObstacle::NotOffered(version.clone()));
         }
         // By a clock that was put back, nothing would ever expire.
         if let Some(latest) = self.latest.filter(|latest| now + DRIFT < *latest) {
-            return Some(format!(
-                "this machine's clock has gone back: it has been {latest} already"
-            ));
+            return Some(ReleaseObstacle::ClockWentBack(latest));
         }
-        (*until <= now).then(|| {
-            format!("the channel that release {version} is of has expired at {until}: check again")
-        })
+        (*until <= now)
+            .then(|| ReleaseObstacle::Expired { version: version.clone(), until: *until })
     }
 
     /// A plan of a release is rolled back: neither is tried again. If the plan had been confirmed, its release
     /// no longer runs here. Whether that is news.
-    pub fn deny(&mut self, version: Version, plan: PlanId, confirmed: bool) -> bool {
-        if confirmed {
+    pub fn deny(&mut self, version: Version, plan: PlanId, when: RolledBack) -> bool {
+        if when == RolledBack::AfterConfirmation {
             self.partial.take_if(|partial| *partial == version);
             if self.current.as_ref() == Some(&version) {
                 self.current = self.previous.take();
@@ -279,7 +305,7 @@ mod tests {
         }
         let plan = PlanId::parse(&"a".repeat(64)).unwrap();
         for _ in 0..2 {
-            memory.deny(two.clone(), plan.clone(), true);
+            memory.deny(two.clone(), plan.clone(), RolledBack::AfterConfirmation);
             assert_eq!(memory.current.as_ref(), Some(&one));
         }
     }
@@ -288,8 +314,11 @@ mod tests {
     fn what_failed_is_denied_until_it_is_allowed() {
         let (mut memory, version) = (Memory::default(), Version::new(1, 0, 0));
         let plan = PlanId::of(&[], &[]);
-        assert!(memory.deny(version.clone(), plan.clone(), false));
-        assert!(!memory.deny(version.clone(), plan.clone(), false) && !memory.runs(&version, true));
+        assert!(memory.deny(version.clone(), plan.clone(), RolledBack::BeforeConfirmation));
+        assert!(
+            !memory.deny(version.clone(), plan.clone(), RolledBack::BeforeConfirmation)
+                && !memory.runs(&version, true)
+        );
         assert_eq!(memory.denials(), [(version.clone(), [plan].into())].into());
         assert!(memory.allow(&version) && !memory.allow(&version) && memory == Memory::default());
         memory.denied.insert(version.clone());
@@ -302,22 +331,24 @@ mod tests {
         let (one, two) = (Version::new(1, 0, 0), Version::new(2, 0, 0));
         let source = Source { version: one.clone(), until: at(10_000), complete: true };
         let mut memory = Memory::default();
-        assert!(memory.against(&source, at(0)).unwrap().contains("not on offer"));
+        assert!(memory.against(&source, at(0)).unwrap().to_string().contains("not on offer"));
         assert!(memory.note(Some(one.clone()), None) && !memory.note(Some(one), None));
         let until = at(10_000);
         assert!(memory.believed(at(5000), until) && !memory.believed(at(5000), until));
         assert_eq!(memory.against(&source, at(5000)), None);
         assert_eq!(memory.against(&source, at(4970)), None, "a clock is set right now and then");
         let back = "this machine's clock has gone back: it has been 1970-01-01T01:23:20Z already";
-        assert_eq!(memory.against(&source, at(4000)).as_deref(), Some(back));
+        assert_eq!(memory.against(&source, at(4000)).unwrap().to_string(), back);
         assert!(!memory.believed(at(4000), until), "the latest time is kept");
-        assert!(memory.against(&source, at(10_000)).unwrap().contains("has expired at"));
+        assert!(
+            memory.against(&source, at(10_000)).unwrap().to_string().contains("has expired at")
+        );
         memory.latest = Some(at(70_000));
         assert!(memory.against(&source, at(5000)).is_some());
         assert!(memory.believed(at(5000), until), "a clock that was wrong is forgotten");
         assert_eq!(memory.against(&source, at(5000)), None);
         assert!(memory.note(Some(two), None));
-        assert!(memory.against(&source, at(5000)).unwrap().contains("not on offer"));
+        assert!(memory.against(&source, at(5000)).unwrap().to_string().contains("not on offer"));
     }
 
     #[test]

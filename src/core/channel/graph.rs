@@ -7,7 +7,7 @@ use semver::Version;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::document::DocumentError;
+use super::document::{DocumentError, InvalidValue};
 
 /// A graph is not read beyond this many releases, or ways between them.
 const MOST: usize = 100_000;
@@ -36,17 +36,16 @@ impl Graph {
         let graph: Self = serde_json::from_slice(text)?;
         let Self { nodes, edges } = &graph;
         if nodes.len() > MOST || edges.len() > MOST {
-            return Err(DocumentError::Value(format!("it has more than {MOST} releases or ways")));
+            return Err(InvalidValue::GraphTooLarge { limit: MOST }.into());
         }
         let outside =
             |(from, to): &&(usize, usize)| nodes.get(*from).is_none() || nodes.get(*to).is_none();
-        if let Some((from, to)) = edges.iter().find(outside) {
-            let text = format!("it leads from {from} to {to}, and has {} releases", nodes.len());
-            return Err(DocumentError::Value(text));
+        if let Some(&(from, to)) = edges.iter().find(outside) {
+            return Err(InvalidValue::EdgeOutsideGraph { from, to, releases: nodes.len() }.into());
         }
         let distinct: BTreeSet<&str> = nodes.iter().map(|node| node.version.as_str()).collect();
         if distinct.len() != nodes.len() {
-            return Err(DocumentError::Value("it has a release twice".to_owned()));
+            return Err(InvalidValue::DuplicateNode.into());
         }
         Ok(graph)
     }

@@ -14,7 +14,7 @@
 //! In the data file each piece is compressed by itself (a frame of zstd, RFC 8878), one behind the other in
 //! the order in which the image has them first: so where a piece begins follows from the lengths before it.
 
-use super::document::DocumentError;
+use super::document::{DocumentError, InvalidIndex, InvalidValue};
 
 /// No piece is shorter, but for the last one of an image.
 pub const SHORTEST: usize = 4 * 1024;
@@ -60,16 +60,19 @@ impl Index {
     /// # Errors
     /// When it is none, is too large, or says a thing in another way than it is written.
     pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
-        let wrong = |why: &str| DocumentError::Value(format!("the index {why}"));
-        let (head, rest) = text.split_at_checked(HEAD).ok_or_else(|| wrong("is too short"))?;
-        let numbers = head.strip_prefix(MAGIC).ok_or_else(|| wrong("is of another format"))?;
+        Ok(Self::decode(text).map_err(InvalidValue::Index)?)
+    }
+
+    fn decode(text: &[u8]) -> Result<Self, InvalidIndex> {
+        let (head, rest) = text.split_at_checked(HEAD).ok_or(InvalidIndex::Truncated)?;
+        let numbers = head.strip_prefix(MAGIC).ok_or(InvalidIndex::Format)?;
         let (count, places) = (number(&numbers[..4]), number(&numbers[4..]));
         let (count, places) = (count as usize, places as usize);
         if places > MOST || count > places || count == 0 {
-            return Err(wrong("has too many pieces, or none"));
+            return Err(InvalidIndex::PieceCount);
         }
         if rest.len() != count * ROW + places * 4 {
-            return Err(wrong("has another length than it says"));
+            return Err(InvalidIndex::Length);
         }
         let (rows, order) = rest.split_at(count * ROW);
         let mut made = Builder::default();
@@ -77,12 +80,12 @@ impl Index {
             let mut digest = [0; 32];
             digest.copy_from_slice(&row[..32]);
             let (length, packed) = (number(&row[32..36]), number(&row[36..]));
-            made.add(digest, length, packed).map_err(|why| wrong(&why))?;
+            made.add(digest, length, packed)?;
         }
         for place in order.chunks_exact(4) {
-            made.place(number(place)).map_err(|why| wrong(&why))?;
+            made.place(number(place))?;
         }
-        made.build().map_err(|why| wrong(&why))
+        made.build()
     }
 
     /// The document.
@@ -154,12 +157,12 @@ impl Builder {
     ///
     /// # Errors
     /// When it is too long, or has nothing in it.
-    pub fn add(&mut self, digest: [u8; 32], length: u32, packed: u32) -> Result<u32, String> {
+    pub fn add(&mut self, digest: [u8; 32], length: u32, packed: u32) -> Result<u32, InvalidIndex> {
         let fits = |length: u32, most: usize| length > 0 && length as usize <= most;
         if !fits(length, LONGEST) || !fits(packed, LONGEST_PACKED) {
-            return Err("has a piece that is too long, or empty".to_owned());
+            return Err(InvalidIndex::PieceLength);
         }
-        let number = u32::try_from(self.pieces.len()).map_err(|error| error.to_string())?;
+        let number = u32::try_from(self.pieces.len()).map_err(|_| InvalidIndex::PieceCount)?;
         self.pieces.push(Piece { digest, length, packed, offset: self.packed });
         self.packed += u64::from(packed);
         Ok(number)
@@ -170,12 +173,12 @@ impl Builder {
     /// # Errors
     /// When there is none of this number, or one before it is not in the image yet; when the image has too
     /// many.
-    pub fn place(&mut self, number: u32) -> Result<(), String> {
+    pub fn place(&mut self, number: u32) -> Result<(), InvalidIndex> {
         let Some(piece) = self.pieces.get(number as usize).filter(|_| number <= self.placed) else {
-            return Err("has its pieces in another order than the image".to_owned());
+            return Err(InvalidIndex::Order);
         };
         if self.places.len() >= MOST {
-            return Err(format!("has more than {MOST} places"));
+            return Err(InvalidIndex::TooManyPlaces { limit: MOST });
         }
         self.placed += u32::from(number == self.placed);
         self.size += u64::from(piece.length);
@@ -187,17 +190,17 @@ impl Builder {
     ///
     /// # Errors
     /// When a piece is there twice, or is not in the image; when there is nothing.
-    pub fn build(self) -> Result<Index, String> {
+    pub fn build(self) -> Result<Index, InvalidIndex> {
         let Self { pieces, places, placed, size, .. } = self;
         if places.is_empty() || placed as usize != pieces.len() {
-            return Err("has a piece that is not in the image".to_owned());
+            return Err(InvalidIndex::UnusedPiece);
         }
         let mut sorted: Vec<u32> = (0..placed).collect();
         sorted.sort_unstable_by_key(|number| pieces[*number as usize].digest);
         let twice =
             |pair: &[u32]| pieces[pair[0] as usize].digest == pieces[pair[1] as usize].digest;
         if sorted.windows(2).any(twice) {
-            return Err("has a piece twice".to_owned());
+            return Err(InvalidIndex::DuplicatePiece);
         }
         Ok(Index { pieces, places, sorted, size })
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    document::{self, DocumentError, Others},
+    document::{self, DocumentError, InvalidValue, Others},
     rollout::Rollout,
 };
 
@@ -117,19 +117,17 @@ impl Listing {
         document::schema(listing.schema, SCHEMA)?;
         document::known("the listing", &listing.others)?;
         if listing.channel != channel {
-            let text = format!("it is the listing of {:?}, not of {channel:?}", listing.channel);
-            return Err(DocumentError::Value(text));
+            let (found, expected) = (listing.channel, channel.to_owned());
+            return Err(InvalidValue::OtherChannel { found, expected }.into());
         }
         let mut seen = BTreeSet::new();
         for offer in &listing.releases {
             document::known(&format!("release {}", offer.version), &offer.others)?;
-            if let Some(fault) = offer.rollout.fault() {
-                let text = format!("the rollout of {}: {fault}", offer.version);
-                return Err(DocumentError::Value(text));
+            if let Err(source) = offer.rollout.check() {
+                return Err(InvalidValue::Rollout { release: offer.version.clone(), source }.into());
             }
             if !seen.insert(&offer.version) {
-                let text = format!("release {} is there twice", offer.version);
-                return Err(DocumentError::Value(text));
+                return Err(InvalidValue::DuplicateRelease(offer.version.clone()).into());
             }
         }
         Ok(listing)

@@ -25,4 +25,4 @@ pub mod pins;
 pub mod release;
 pub mod rollout;
 
-pub use document::DocumentError;
+pub use document::{DocumentError, InvalidImage};

@@ -19,11 +19,16 @@ pub struct Pin {
     pub digest: String,
 }
 
-impl FromStr for Pin {
-    type Err = String;
+/// A text that is not a [`Pin`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is no image: write NAME:TAG@sha256:DIGEST")]
+pub struct InvalidPin(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let no = || format!("{text:?} is no image: write NAME:TAG@sha256:DIGEST");
+impl FromStr for Pin {
+    type Err = InvalidPin;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPin> {
+        let no = || InvalidPin(text.to_owned());
         let (name, digest) = text.split_once('@').ok_or_else(no)?;
         let digits = digest.strip_prefix("sha256:").is_some_and(is_sha256);
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:".contains(c);
@@ -42,9 +47,9 @@ impl FromStr for Pin {
 }
 
 impl TryFrom<String> for Pin {
-    type Error = String;
+    type Error = InvalidPin;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, InvalidPin> {
         text.parse()
     }
 }
@@ -98,7 +103,10 @@ mod tests {
             format!("-web:1@sha256:{hex}"),
             format!("localhost/web:1@sha256:{hex}"),
         ] {
-            assert!(wrong.parse::<Pin>().unwrap_err().contains("is no image"), "{wrong}");
+            assert!(
+                wrong.parse::<Pin>().unwrap_err().to_string().contains("is no image"),
+                "{wrong}"
+            );
         }
     }
 

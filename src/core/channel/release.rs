@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     archive::{self, Archive},
-    document::{self, DocumentError, Others},
+    document::{self, DocumentError, InvalidImage, InvalidValue, Others},
     pins::{self, Pin},
 };
 use crate::{
@@ -145,32 +145,28 @@ impl Release {
         document::schema(release.schema, SCHEMA)?;
         document::known("the release", &release.others)?;
         if release.version != *version {
-            let text = format!("it says that it is {}, not {version}", release.version);
-            return Err(DocumentError::Value(text));
+            let (found, expected) = (release.version, version.clone());
+            return Err(InvalidValue::OtherRelease { found, expected }.into());
         }
         release.check()?;
         Ok(release)
     }
 
-    fn check(&self) -> Result<(), DocumentError> {
+    fn check(&self) -> Result<(), InvalidValue> {
         let mut systems = BTreeSet::new();
         for set in &self.sets {
-            set.check().map_err(DocumentError::Value)?;
+            set.check()?;
             if !systems.insert((&set.distribution, &set.codename, &set.arch)) {
-                let text = format!("it has two sets for {}", set.system());
-                return Err(DocumentError::Value(text));
+                return Err(InvalidValue::DuplicateSet { system: set.system() });
             }
         }
         let images = self.images.as_deref().unwrap_or_default();
         let mut names = BTreeSet::new();
         if images.len() > pins::MOST {
-            let text = format!("it has more images than {}", pins::MOST);
-            return Err(DocumentError::Value(text));
+            return Err(InvalidValue::TooManyImages { limit: pins::MOST });
         }
         match images.iter().find(|pin| !names.insert(&pin.name)) {
-            Some(pin) => {
-                Err(DocumentError::Value(format!("the image {} is there twice", pin.name)))
-            }
+            Some(pin) => Err(InvalidValue::DuplicateImage(pin.name.clone())),
             None => Ok(()),
         }
     }
@@ -203,12 +199,15 @@ impl Set {
         format!("{} {} ({})", self.distribution, self.codename, self.arch)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), InvalidValue> {
         if self.packages.len() > MOST {
-            return Err(format!("the set for {} has more than {MOST} packages", self.system()));
+            return Err(InvalidValue::TooManyPackages { system: self.system(), limit: MOST });
         }
         if self.archives.len() > archive::MOST {
-            return Err(format!("{} has more archives than {}", self.system(), archive::MOST));
+            return Err(InvalidValue::TooManyArchives {
+                system: self.system(),
+                limit: archive::MOST,
+            });
         }
         self.archives.iter().try_for_each(Archive::check)?;
         self.image.as_ref().map_or(Ok(()), check_image)?;
@@ -216,7 +215,10 @@ impl Set {
         for package in &self.packages {
             package.check()?;
             if !seen.insert(package.key()) {
-                return Err(format!("{} is there twice for {}", package.key(), self.system()));
+                return Err(InvalidValue::DuplicatePackage {
+                    package: package.key(),
+                    system: self.system(),
+                });
             }
         }
         Ok(())
@@ -225,7 +227,7 @@ impl Set {
 
 impl Package {
     /// deb-version(7) and Debian Policy 5.6.1 say what a name and a version may be made of.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), InvalidValue> {
         let word = |text: &str, more: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && text.len() <= 200
@@ -239,7 +241,7 @@ impl Package {
         ];
         match parts.into_iter().find(|(fits, ..)| !fits) {
             None => Ok(()),
-            Some((_, what, text)) => Err(format!("{text:?} is no {what} of a package")),
+            Some((_, field, text)) => Err(InvalidValue::PackageField { field, text: text.clone() }),
         }
     }
 }
@@ -247,24 +249,21 @@ impl Package {
 /// The largest image: more than an index can have is refused there.
 pub(crate) const LARGEST_IMAGE: u64 = 16 << 30;
 
-fn check_image(image: &SystemImage) -> Result<(), String> {
+fn check_image(image: &SystemImage) -> Result<(), InvalidImage> {
     let SystemImage { version, sha256, size } = image;
     if !is_sha256(sha256) {
-        return Err(format!("{sha256:?} is no SHA-256 of an image"));
+        return Err(InvalidImage::Digest(sha256.clone()));
     }
     may_be_image(version, *size)
 }
 
 /// Whether a release may have an image of this version and size (in bytes).
-///
-/// # Errors
-/// In words, when it may not.
-pub fn may_be_image(version: &str, size: u64) -> Result<(), String> {
+pub fn may_be_image(version: &str, size: u64) -> Result<(), InvalidImage> {
     if !plain(version) || version.len() > 200 {
-        return Err(format!("{version:?} is no version of an image"));
+        return Err(InvalidImage::Version(version.to_owned()));
     }
     if size == 0 || size > LARGEST_IMAGE {
-        return Err(format!("an image of {size} bytes is empty, or larger than {LARGEST_IMAGE}"));
+        return Err(InvalidImage::Size { size, limit: LARGEST_IMAGE });
     }
     Ok(())
 }

@@ -25,16 +25,18 @@ pub enum Rollout {
     },
 }
 
+/// A share that is not between 0 and 1.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{0} is no share: it is between 0 and 1")]
+pub struct InvalidShare(f64);
+
 impl Rollout {
     /// To everybody.
     pub const EVERYBODY: Self = Self::Share(1.0);
 
-    /// What does not make sense about it.
-    #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub(super) fn check(&self) -> Result<(), InvalidShare> {
         let (Self::Share(share) | Self::Ramp { from: share, .. }) = self;
-        let fits = (0.0..=1.0).contains(share);
-        (!fits).then(|| format!("{share} is no share: it is between 0 and 1"))
+        if (0.0..=1.0).contains(share) { Ok(()) } else { Err(InvalidShare(*share)) }
     }
 
     /// The share at `now`, between 0 and 1.
@@ -153,10 +155,10 @@ mod tests {
     #[test]
     fn every_share_is_between_nobody_and_everybody() {
         for wrong in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
-            assert!(Rollout::Share(wrong).fault().is_some());
-            assert!(day(wrong).fault().is_some());
+            assert!(Rollout::Share(wrong).check().is_err());
+            assert!(day(wrong).check().is_err());
         }
-        assert_eq!(day(1.0).fault(), None);
+        assert_eq!(day(1.0).check(), Ok(()));
         assert_eq!(day(1.0).reaches(Position(0.9)), Some(at(1001)));
     }
 }

@@ -268,6 +268,15 @@ impl Change {
     }
 }
 
+/// Whether the cycle that recreated containers has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CycleState {
+    /// It can still succeed.
+    Running,
+    /// It has failed, so every container is rolled back.
+    Failed,
+}
+
 impl Journal {
     /// What is still to be rolled back.
     #[must_use]
@@ -330,10 +339,10 @@ impl Journal {
         self.cycle.take().is_some() || !changes.is_empty()
     }
 
-    /// Sentences for names that do not stand for their old image yet, and, unless the cycle has `failed`
+    /// Sentences for names that do not stand for their old image yet, and, unless the cycle has failed
     /// already, for images that did not do: a cycle with one fails.
     #[must_use]
-    pub fn failing(&self, failed: bool) -> Vec<String> {
+    pub fn failing(&self, cycle: CycleState) -> Vec<String> {
         let sentence = |change: &Change| {
             let Change { engine, reference, old, new, step, .. } = change;
             let (old, new) = (short(old), short(new));
@@ -341,7 +350,7 @@ impl Journal {
                 Step::GoingBack { .. } => {
                     Some(format!("{reference} ({engine}) cannot be put back from {new} to {old}"))
                 }
-                Step::Back { why: Some(why), left } if !failed => {
+                Step::Back { why: Some(why), left } if cycle == CycleState::Running => {
                     let now = left.as_ref().map_or_else(
                         || format!("it is {old} again"),
                         |left| format!("it is left as it is, since {left}"),
@@ -505,24 +514,31 @@ mod tests {
         journal.go_back(0, None);
         assert_eq!(journal.left(), journal.changes);
         let stuck = "x:1 (docker) cannot be put back from 111111111111 to 000000000000";
-        assert!(journal.failing(true) == [stuck] && journal.denied.is_empty());
+        assert!(journal.failing(CycleState::Failed) == [stuck] && journal.denied.is_empty());
         journal.changes[0].step = Step::Back { why: None, left: None };
-        assert!(journal.failing(false).is_empty());
+        assert!(journal.failing(CycleState::Running).is_empty());
         journal.go_back(0, Some("it is gone".to_owned()));
         journal.go_back(0, Some("again".to_owned()));
         let mut given_up = journal.clone();
         given_up.leave(0, "the old image is gone".to_owned());
         let said = "x:1 (docker) was 111111111111 and did not do (again): \
                     it is left as it is, since the old image is gone";
-        assert_eq!((given_up.failing(false), given_up.left()), (vec![said.to_owned()], vec![]));
+        assert_eq!(
+            (given_up.failing(CycleState::Running), given_up.left()),
+            (vec![said.to_owned()], vec![])
+        );
         journal.changes[0].step = Step::Back { why: Some("again".to_owned()), left: None };
         let denied =
             |id: &str| journal.denied(Engine::Docker, "docker.io/library/x:1", &id.repeat(64));
         assert_eq!((denied("1"), denied("2")), (Some("it is gone"), None));
         let said = "x:1 (docker) was 111111111111 and did not do (again): it is 000000000000 again";
-        assert_eq!(journal.failing(false), [said]);
-        assert!(journal.failing(true).is_empty());
-        assert!(journal.settle() && journal.failing(false).is_empty() && journal.denied.len() == 1);
+        assert_eq!(journal.failing(CycleState::Running), [said]);
+        assert!(journal.failing(CycleState::Failed).is_empty());
+        assert!(
+            journal.settle()
+                && journal.failing(CycleState::Running).is_empty()
+                && journal.denied.len() == 1
+        );
         assert!(!journal.settle());
     }
 

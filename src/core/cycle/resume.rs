@@ -6,7 +6,10 @@ use super::{
     state::{Cause, Ended, Job, Phase, State, SupplyTask, Task},
     step::{Machine, Step, failure::interrupted},
 };
-use crate::time::{BootId, Now};
+use crate::{
+    reboot::reboots::RequestedBy,
+    time::{BootId, Now},
+};
 
 /// Continues from `state`, found in boot `boot`. Idempotent: what is ordered may have been done, in
 /// part or in full, before the agent died.
@@ -28,7 +31,8 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         &state.phase
         && rebooted
     {
-        state.reboots.made(boot, now, job.always_reboot);
+        let by = if job.always_reboot { RequestedBy::Person } else { RequestedBy::Agent };
+        state.reboots.made(boot, now, by);
     }
     state.boot_id = boot.clone();
     state.task = Task::Due;
@@ -51,7 +55,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         same @ (Phase::Preflight { .. } | Phase::Draining { .. } | Phase::Recording { .. }) => same,
         same @ (Phase::Applying { .. } | Phase::Undoing { .. }) => same,
         Phase::Running { job } if rebooted => {
-            state.reboots.made(boot, now, true);
+            state.reboots.made(boot, now, RequestedBy::Person);
             Phase::Restoring { job }
         }
         same @ Phase::Running { .. } => same,

@@ -23,9 +23,33 @@ impl Table {
     }
 }
 
-/// The machine's lines, and those of the image whose names the machine has not. An error says in words
-/// which number would own the files of two accounts, or which account's number would change.
-pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, String> {
+/// Why the accounts of an image do not fit those of the machine.
+#[derive(Debug, thiserror::Error)]
+pub enum AccountConflict {
+    /// An account's number would change.
+    #[error("{name} is {on_machine} on this machine and {in_image} in the image")]
+    OtherNumber {
+        /// The account.
+        name: String,
+        /// Its number on the machine.
+        on_machine: String,
+        /// Its number in the image.
+        in_image: String,
+    },
+    /// One number would own the files of two accounts.
+    #[error("{number} is {on_machine} on this machine and {in_image} in the image")]
+    SharedNumber {
+        /// The user or group id.
+        number: String,
+        /// Its account on the machine.
+        on_machine: String,
+        /// Its account in the image.
+        in_image: String,
+    },
+}
+
+/// The machine's lines, and those of the image whose names the machine does not have.
+pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, AccountConflict> {
     let lines = || machine.lines().filter(|line| !line.is_empty());
     let mut names = BTreeMap::new();
     let mut numbers = BTreeMap::new();
@@ -38,18 +62,19 @@ pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, String>
         let (its, own) = (number(line), names.get(name(line)));
         match (table, own) {
             (Table::Numbered, Some(own)) if *own != its => {
-                return Err(format!(
-                    "{} is {own} on this machine and {its} in the image",
-                    name(line)
-                ));
+                return Err(AccountConflict::OtherNumber {
+                    name: name(line).to_owned(),
+                    on_machine: (*own).to_owned(),
+                    in_image: its.to_owned(),
+                });
             }
             (_, Some(_)) => {}
             (Table::Numbered, None) if numbers.contains_key(its) => {
-                let owner = numbers[its];
-                return Err(format!(
-                    "{its} is {owner} on this machine and {} in the image",
-                    name(line)
-                ));
+                return Err(AccountConflict::SharedNumber {
+                    number: its.to_owned(),
+                    on_machine: numbers[its].to_owned(),
+                    in_image: name(line).to_owned(),
+                });
             }
             (_, None) => merged.push(line),
         }
@@ -83,9 +108,11 @@ mod tests {
 
     #[test]
     fn no_number_stands_for_two_accounts() {
-        let other = merge(Table::Numbered, "_web:x:1000:1000::/:\n", MACHINE).unwrap_err();
+        let other =
+            merge(Table::Numbered, "_web:x:1000:1000::/:\n", MACHINE).unwrap_err().to_string();
         assert!(other.contains("admin") && other.contains("_web"), "{other}");
-        let moved = merge(Table::Numbered, "admin:x:1001:1001::/:\n", MACHINE).unwrap_err();
+        let moved =
+            merge(Table::Numbered, "admin:x:1001:1001::/:\n", MACHINE).unwrap_err().to_string();
         assert!(moved.contains("1000") && moved.contains("1001"), "{moved}");
     }
 

@@ -259,9 +259,52 @@ fn failure(found: &Found) -> String {
     }
 }
 
+/// Why an operation on the slots is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SlotRefusal {
+    /// No slot can take an image.
+    #[error("neither slot is free: one of them runs, is started by default, or is tried next")]
+    NoneFree,
+    /// The slot to try is running.
+    #[error("slot {0} runs already")]
+    Running(Name),
+    /// The slot to try is the default.
+    #[error("the next boot starts slot {0} anyway: it is the default")]
+    Default(Name),
+    /// The slot to try has no image.
+    #[error("slot {0} is empty")]
+    Empty(Name),
+    /// The slot's last trial failed.
+    #[error("slot {name} was tried already: {reason}; --again tries it all the same")]
+    FailedBefore {
+        /// The slot.
+        name: Name,
+        /// The reason in [`SlotState::Bad`].
+        reason: String,
+    },
+    /// There is no slot to confirm.
+    #[error("the machine runs its own system, and no slot")]
+    NoSlotRuns,
+    /// A slot that would be removed is running.
+    #[error("the machine runs slot {0}: `rebootctl slots leave`, and reboot, before")]
+    StillRunning(Name),
+    /// A slot that would be removed is the default.
+    #[error("the boot loader starts slot {0} by default: `rebootctl slots leave` before")]
+    StillDefault(Name),
+}
+
+/// Whether an image that has failed may be tried again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// A failed image is refused.
+    Refuse,
+    /// The administrator has passed `--again`.
+    Allow,
+}
+
 /// The slot that the next image may be written to: never the one that runs, or that the boot loader
 /// starts. Of the others an empty one first, then a bad one, one that was never tried, a good one.
-pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name, String> {
+pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name, SlotRefusal> {
     let in_use = |name: &Name| [here.running, here.default, here.once].contains(&Some(*name));
     let rank = |standing: &SlotState| match standing {
         SlotState::Empty => Some(0),
@@ -272,41 +315,41 @@ pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name,
     };
     let free = standings.iter().filter(|(name, _)| !in_use(name));
     let ranked = free.filter_map(|(name, standing)| Some((rank(standing)?, *name)));
-    let why = "neither slot is free: one of them runs, is started by default, or is tried next";
-    ranked.min().map(|(_, name)| name).ok_or_else(|| why.to_owned())
+    ranked.min().map(|(_, name)| name).ok_or(SlotRefusal::NoneFree)
 }
 
-/// What speaks against trying a slot. `again`: also one that was bad.
-pub fn may_try(name: Name, standing: &SlotState, here: &Here, again: bool) -> Result<(), String> {
+/// What speaks against trying a slot.
+pub fn may_try(
+    name: Name,
+    standing: &SlotState,
+    here: &Here,
+    retry: Retry,
+) -> Result<(), SlotRefusal> {
     if here.running == Some(name) {
-        return Err(format!("slot {name} runs already"));
+        return Err(SlotRefusal::Running(name));
     }
     if here.default == Some(name) {
-        return Err(format!("the next boot starts slot {name} anyway: it is the default"));
+        return Err(SlotRefusal::Default(name));
     }
     match standing {
-        SlotState::Empty => Err(format!("slot {name} is empty")),
-        SlotState::Bad(why) if !again => {
-            Err(format!("slot {name} was tried already: {why}; --again tries it all the same"))
+        SlotState::Empty => Err(SlotRefusal::Empty(name)),
+        SlotState::Bad(why) if retry == Retry::Refuse => {
+            Err(SlotRefusal::FailedBefore { name, reason: why.clone() })
         }
         _ => Ok(()),
     }
 }
 
 /// The slot that may be made the default: the one that runs.
-pub fn may_confirm(here: &Here) -> Result<Name, String> {
-    here.running.ok_or_else(|| "the machine runs its own system, and no slot".to_owned())
+pub fn may_confirm(here: &Here) -> Result<Name, SlotRefusal> {
+    here.running.ok_or(SlotRefusal::NoSlotRuns)
 }
 
 /// What speaks against taking all of it away again.
-pub fn may_abandon(here: &Here) -> Result<(), String> {
+pub fn may_abandon(here: &Here) -> Result<(), SlotRefusal> {
     match (here.running, here.default) {
-        (Some(name), _) => Err(format!(
-            "the machine runs slot {name}: `rebootctl slots leave`, and reboot, before"
-        )),
-        (None, Some(name)) => Err(format!(
-            "the boot loader starts slot {name} by default: `rebootctl slots leave` before"
-        )),
+        (Some(name), _) => Err(SlotRefusal::StillRunning(name)),
+        (None, Some(name)) => Err(SlotRefusal::StillDefault(name)),
         (None, None) => Ok(()),
     }
 }
@@ -421,16 +464,22 @@ mod tests {
     #[test]
     fn what_may_be_tried_confirmed_and_abandoned() {
         let bad = SlotState::Bad("a panic".to_owned());
-        assert!(may_try(Name::A, &SlotState::Empty, &own("1"), true).is_err());
-        assert!(may_try(Name::A, &SlotState::Staged, &own("1"), false).is_ok());
-        assert!(may_try(Name::A, &bad, &own("1"), false).unwrap_err().contains("a panic"));
-        assert!(may_try(Name::A, &bad, &own("1"), true).is_ok());
+        assert!(may_try(Name::A, &SlotState::Empty, &own("1"), Retry::Allow).is_err());
+        assert!(may_try(Name::A, &SlotState::Staged, &own("1"), Retry::Refuse).is_ok());
+        assert!(
+            may_try(Name::A, &bad, &own("1"), Retry::Refuse)
+                .unwrap_err()
+                .to_string()
+                .contains("a panic")
+        );
+        assert!(may_try(Name::A, &bad, &own("1"), Retry::Allow).is_ok());
         let inside = Here { running: Some(Name::A), ..own("1") };
-        assert!(may_try(Name::A, &SlotState::Good, &inside, true).is_err());
+        assert!(may_try(Name::A, &SlotState::Good, &inside, Retry::Allow).is_err());
         let by_default = Here { default: Some(Name::A), ..own("1") };
-        let why = may_try(Name::A, &SlotState::Good, &by_default, true).unwrap_err();
+        let why =
+            may_try(Name::A, &SlotState::Good, &by_default, Retry::Allow).unwrap_err().to_string();
         assert!(why.contains("it is the default"), "{why}");
-        assert!(may_try(Name::A, &SlotState::Good, &own("1"), false).is_ok());
+        assert!(may_try(Name::A, &SlotState::Good, &own("1"), Retry::Refuse).is_ok());
         assert_eq!(may_confirm(&inside), Ok(Name::A));
         assert!(may_confirm(&own("1")).is_err());
         assert!(may_abandon(&inside).is_err());

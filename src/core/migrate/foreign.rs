@@ -35,7 +35,39 @@ pub struct Semaphore {
 }
 
 /// What was found, by the group's name here; or why it is not understood.
-pub type Found = BTreeMap<String, Result<Semaphore, String>>;
+pub type Found = BTreeMap<String, Result<Semaphore, ForeignError>>;
+
+/// Why a group cannot be migrated.
+#[derive(Debug, thiserror::Error)]
+pub enum ForeignError {
+    #[error("{key}: {problem}")]
+    Key { key: String, problem: Problem },
+    #[error("two semaphores would become the group {0:?}")]
+    SameGroup(String),
+}
+
+/// What is wrong with one key or its value.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    #[error("not a key of a semaphore")]
+    NotASemaphoreKey,
+    #[error("{MEMBERS_GROUP} is a group of lockkeeper's own")]
+    ReservedGroup,
+    #[error("{} cannot be the name of a group here (letters, digits, \".\" and \"-\" only)", shown(.0))]
+    GroupName(String),
+    #[error("not a semaphore of {}'s ({error}): {}", .program.word(), shown(.value))]
+    Malformed { program: Source, error: serde_json::Error, value: String },
+    #[error("its max is no number of slots: {}", shown(.0))]
+    Max(String),
+    #[error("{holders} hold a slot, and its max is {max}")]
+    TooManyHolders { holders: usize, max: u32 },
+    #[error("its numbers do not add up: {}", shown(.0))]
+    Inconsistent(String),
+    #[error("a holder's id cannot be that of a node: {}", shown(.0))]
+    HolderId(String),
+    #[error("{0} holds two slots")]
+    DuplicateHolder(String),
+}
 
 /// The group of a locksmith or a lockkeeper that names none.
 const DEFAULT: &str = "default";
@@ -86,11 +118,12 @@ impl Source {
         for (key, value) in values {
             let (group, semaphore) = match self.group(key) {
                 Some(group) => (group, named(group).and_then(|()| self.semaphore(value, &node))),
-                None => (key.as_str(), Err("not a key of a semaphore".to_owned())),
+                None => (key.as_str(), Err(Problem::NotASemaphoreKey)),
             };
-            let semaphore = semaphore.map_err(|why| format!("{key}: {why}"));
+            let semaphore =
+                semaphore.map_err(|problem| ForeignError::Key { key: key.clone(), problem });
             if found.insert(group.to_owned(), semaphore).is_some() {
-                let why = format!("two semaphores would become the group {group:?}");
+                let why = ForeignError::SameGroup(group.to_owned());
                 found.insert(group.to_owned(), Err(why));
             }
         }
@@ -111,17 +144,19 @@ impl Source {
         self,
         value: &str,
         node: impl Fn(&str) -> Option<String>,
-    ) -> Result<Semaphore, String> {
-        let (max, free, ids) = self.parse(value).map_err(|error| {
-            format!("not a semaphore of {}'s ({error}): {}", self.word(), shown(value))
+    ) -> Result<Semaphore, Problem> {
+        let (max, free, ids) = self.parse(value).map_err(|error| Problem::Malformed {
+            program: self,
+            error,
+            value: value.to_owned(),
         })?;
         let max = u32::try_from(max).ok().filter(|max| *max > 0);
-        let max = max.ok_or_else(|| format!("its max is no number of slots: {}", shown(value)))?;
+        let max = max.ok_or_else(|| Problem::Max(value.to_owned()))?;
         if ids.len() > max as usize {
-            return Err(format!("{} hold a slot, and its max is {max}", ids.len()));
+            return Err(Problem::TooManyHolders { holders: ids.len(), max });
         }
         if free.is_some_and(|free| usize::try_from(free) != Ok(max as usize - ids.len())) {
-            return Err(format!("its numbers do not add up: {}", shown(value)));
+            return Err(Problem::Inconsistent(value.to_owned()));
         }
         Ok(Semaphore { max, held: held(ids, node)? })
     }
@@ -141,16 +176,16 @@ impl Source {
 }
 
 /// Their holders with the ids they have here: each once, and none under a name that is none.
-fn held(ids: Vec<String>, node: impl Fn(&str) -> Option<String>) -> Result<Vec<Held>, String> {
+fn held(ids: Vec<String>, node: impl Fn(&str) -> Option<String>) -> Result<Vec<Held>, Problem> {
     let mut nodes = BTreeSet::new();
     ids.into_iter()
         .map(|id| {
             if id.is_empty() || id.len() > LONGEST_ID || !id.bytes().all(|b| b.is_ascii_graphic()) {
-                return Err(format!("a holder's id cannot be that of a node: {}", shown(&id)));
+                return Err(Problem::HolderId(id));
             }
             let node = node(&id).unwrap_or_else(|| id.clone());
             if !nodes.insert(node.clone()) {
-                return Err(format!("{id} holds two slots"));
+                return Err(Problem::DuplicateHolder(id));
             }
             Ok(Held { id, node })
         })
@@ -158,13 +193,11 @@ fn held(ids: Vec<String>, node: impl Fn(&str) -> Option<String>) -> Result<Vec<H
 }
 
 /// Whether a group may be called so here.
-fn named(group: &str) -> Result<(), String> {
+fn named(group: &str) -> Result<(), Problem> {
     if group == MEMBERS_GROUP {
-        return Err(format!("{group} is a group of lockkeeper's own"));
+        return Err(Problem::ReservedGroup);
     }
-    let good = "letters, digits, \".\" and \"-\" only";
-    let why = || format!("{} cannot be the name of a group here ({good})", shown(group));
-    if is_group_name(group) { Ok(()) } else { Err(why()) }
+    if is_group_name(group) { Ok(()) } else { Err(Problem::GroupName(group.to_owned())) }
 }
 
 /// A text from outside: quoted, and not too long.

@@ -69,9 +69,10 @@ pub struct Changes {
 #[must_use]
 pub fn plan(source: Source, found: &Found, here: &BTreeMap<String, Here>) -> Plan {
     let none = Here::default();
-    let step = |(group, theirs): (&String, &Result<Semaphore, String>)| {
+    let step = |(group, theirs): (&String, &Result<Semaphore, foreign::ForeignError>)| {
         let ours = here.get(group).unwrap_or(&none);
-        let changes = theirs.clone().and_then(|theirs| changes(source, group, &theirs, ours));
+        let theirs = theirs.as_ref().map_err(ToString::to_string);
+        let changes = theirs.and_then(|theirs| changes(source, group, theirs, ours));
         (group.clone(), changes.map_or_else(Move::Refused, Move::Go))
     };
     Plan { source, groups: found.iter().map(step).collect() }

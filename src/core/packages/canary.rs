@@ -111,6 +111,37 @@ pub struct Ripe {
     pub halted: Option<String>,
 }
 
+/// Why a follower may not install a version yet.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotVerified<'a> {
+    /// Nothing is allowed during a halt.
+    #[error("{group} is halted: {reason}")]
+    Halted {
+        /// The canary group.
+        group: &'a str,
+        /// The reason of its halt.
+        reason: &'a str,
+    },
+    /// The soak time has not passed.
+    #[error("{group} has verified {version}; it may be installed at {until}")]
+    Soaking {
+        /// The canary group.
+        group: &'a str,
+        /// The package's version.
+        version: &'a str,
+        /// The end of the soak time.
+        until: Timestamp,
+    },
+    /// No canary lists the version.
+    #[error("no node of {group} has verified {version}")]
+    Unknown {
+        /// The canary group.
+        group: &'a str,
+        /// The package's version.
+        version: &'a str,
+    },
+}
+
 impl Soaking {
     /// Nothing was seen yet.
     #[must_use]
@@ -178,17 +209,22 @@ impl Ripe {
 
     /// Why `version` of `package` (`name:arch`) may not be installed; `None` when it may.
     #[must_use]
-    pub fn objection(&self, group: &str, package: &str, version: &str) -> Option<String> {
-        if let Some(why) = &self.halted {
-            return Some(format!("{group} is halted: {why}"));
+    pub fn objection<'a>(
+        &'a self,
+        group: &'a str,
+        package: &str,
+        version: &'a str,
+    ) -> Option<NotVerified<'a>> {
+        if let Some(reason) = &self.halted {
+            return Some(NotVerified::Halted { group, reason });
         }
         if self.allowed.get(package).is_some_and(|versions| versions.contains(version)) {
             return None;
         }
         let at = self.later.get(package).and_then(|versions| versions.get(version));
         Some(match at {
-            Some(at) => format!("{group} has verified {version}; it may be installed at {at}"),
-            None => format!("no node of {group} has verified {version}"),
+            Some(&until) => NotVerified::Soaking { group, version, until },
+            None => NotVerified::Unknown { group, version },
         })
     }
 }
@@ -289,12 +325,12 @@ mod tests {
         soaking.look([&canary(&[("a:all", "1")])], at(23));
         let early = soaking.ripe(DAY, at(23));
         assert!(!may(&early, "1"));
-        let said = early.objection("canary", "a:all", "1").unwrap();
+        let said = early.objection("canary", "a:all", "1").unwrap().to_string();
         assert_eq!(said, "canary has verified 1; it may be installed at 1970-01-02T00:00:00Z");
         let ripe = soaking.ripe(DAY, at(24));
         assert!(may(&ripe, "1") && !may(&ripe, "2"));
         assert_eq!(
-            ripe.objection("canary", "b:all", "1").unwrap(),
+            ripe.objection("canary", "b:all", "1").unwrap().to_string(),
             "no node of canary has verified 1"
         );
         assert!(may(&soaking.ripe(Duration::ZERO, at(0)), "1"), "without a soak time at once");
@@ -303,7 +339,7 @@ mod tests {
     #[test]
     fn a_halted_canary_group_allows_nothing() {
         let ripe = Ripe::halted("app-2 does not start (canary-1)".into());
-        let said = ripe.objection("canary", "a:all", "1").unwrap();
+        let said = ripe.objection("canary", "a:all", "1").unwrap().to_string();
         assert_eq!(said, "canary is halted: app-2 does not start (canary-1)");
     }
 

@@ -58,14 +58,41 @@ pub struct Lift {
     pub by: String,
 }
 
+/// Why a name does not identify anything to allow again.
+#[derive(Debug, thiserror::Error)]
+pub enum LiftError {
+    /// The name matches several plans.
+    #[error(
+        "\"{name}\" may be each of these plans: {}",
+        .plans.iter().map(PlanId::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    Ambiguous {
+        /// The name that was given.
+        name: String,
+        /// The plans whose ids begin with it.
+        plans: Vec<PlanId>,
+    },
+    /// Nothing is denied on this node.
+    #[error("\"{0}\" is not denied here, nor is anything else")]
+    NothingDenied(String),
+    /// Only other things are denied.
+    #[error("\"{name}\" is not denied here; denied: {}", .denied.words().join(", "))]
+    NotDenied {
+        /// The name that was given.
+        name: String,
+        /// Everything that is denied.
+        denied: Box<Lift>,
+    },
+}
+
 impl Denials {
     /// What an admin means by a name: a version, the first digits of a plan or of an image, or the name that
     /// an image was pulled by. A release is lifted with its plans, and a plan with its release: either alone
     /// would still keep the node. A rolled-back plan stands for its packages. `plans`: those the agent denies.
     ///
     /// # Errors
-    /// A sentence, when nothing denied is called so, or several plans are.
-    pub fn named(&self, plans: &BTreeSet<PlanId>, name: &str) -> Result<Lift, String> {
+    /// When nothing denied is called so, or several plans are.
+    pub fn named(&self, plans: &BTreeSet<PlanId>, name: &str) -> Result<Lift, LiftError> {
         let of_releases = self.releases.values().flatten();
         let meant: BTreeSet<&PlanId> = plans
             .iter()
@@ -74,8 +101,8 @@ impl Denials {
             .filter(|plan| name.len() >= LEAST_OF_A_PLAN && plan.as_str().starts_with(name))
             .collect();
         if meant.len() > 1 {
-            let ids = meant.iter().map(|plan| plan.as_str()).collect::<Vec<_>>().join(", ");
-            return Err(format!("\"{name}\" may be each of these plans: {ids}"));
+            let plans = meant.into_iter().cloned().collect();
+            return Err(LiftError::Ambiguous { name: name.to_owned(), plans });
         }
         let is_meant = |(version, failed): &(&Version, &BTreeSet<PlanId>)| {
             version.to_string() == name || failed.iter().any(|plan| meant.contains(plan))
@@ -95,7 +122,7 @@ impl Denials {
         if lift == Lift::default() { Err(self.not_denied(plans, name)) } else { Ok(lift) }
     }
 
-    fn not_denied(&self, plans: &BTreeSet<PlanId>, name: &str) -> String {
+    fn not_denied(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftError {
         let all = Lift {
             releases: self.releases.keys().cloned().collect(),
             plans: plans.clone(),
@@ -104,11 +131,11 @@ impl Denials {
             packages: self.packages.clone(),
             by: String::new(),
         };
-        match all.words() {
-            none if none.is_empty() => {
-                format!("\"{name}\" is not denied here, nor is anything else")
-            }
-            words => format!("\"{name}\" is not denied here; denied: {}", words.join(", ")),
+        let name = name.to_owned();
+        if all == Lift::default() {
+            LiftError::NothingDenied(name)
+        } else {
+            LiftError::NotDenied { name, denied: Box::new(all) }
         }
     }
 }
@@ -214,7 +241,7 @@ mod tests {
     #[test]
     fn what_is_not_denied_is_refused_with_all_that_is() {
         let (denials, plans) = denials();
-        let refused = |name: &str| denials.named(&plans, name).unwrap_err();
+        let refused = |name: &str| denials.named(&plans, name).unwrap_err().to_string();
         let both = [plan("aaaaaa1"), plan("aaaaaa2")].map(String::from).join(", ");
         assert_eq!(refused("aaaaaa"), format!("\"aaaaaa\" may be each of these plans: {both}"));
         let all = "denied: release 1.0.0, release 2.0.0, plan aaaaaa100000, plan aaaaaa200000, \
@@ -223,7 +250,7 @@ mod tests {
         for name in ["bbbbb", "3.0.0", "web:2", "0123456789", ""] {
             assert_eq!(refused(name), format!("\"{name}\" is not denied here; {all}"));
         }
-        let nothing = Denials::default().named(&BTreeSet::new(), "web").unwrap_err();
+        let nothing = Denials::default().named(&BTreeSet::new(), "web").unwrap_err().to_string();
         assert_eq!(nothing, "\"web\" is not denied here, nor is anything else");
     }
 }

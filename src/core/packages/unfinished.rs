@@ -35,23 +35,45 @@ pub struct Unfinished {
     pub installed: Option<String>,
 }
 
+/// Why the state of the packages forbids a reboot.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RebootObstacle {
+    /// A package manager is running: [`Unfinished::at_work`].
+    #[error("{0}")]
+    Busy(String),
+    /// Packages are half installed: [`Unfinished::broken`].
+    #[error("{}", to_finish(.0))]
+    Broken(Vec<String>),
+}
+
+/// What a cycle does about half-installed packages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BrokenPackages {
+    /// It does not begin.
+    Block,
+    /// It finishes their installation.
+    Repair,
+}
+
 impl Unfinished {
     /// Why no reboot may come now, whoever wants it.
     #[must_use]
-    pub fn against_reboot(&self) -> Option<String> {
-        let broken = || (!self.broken.is_empty()).then(|| to_finish(&self.broken));
-        self.at_work.clone().or_else(broken)
+    pub fn against_reboot(&self) -> Option<RebootObstacle> {
+        let broken =
+            || (!self.broken.is_empty()).then(|| RebootObstacle::Broken(self.broken.clone()));
+        self.at_work.clone().map(RebootObstacle::Busy).or_else(broken)
     }
 
-    /// The same for whoever is about to disturb the node; `repairs`: to finish what is broken.
+    /// The same for whoever is about to disturb the node.
     #[must_use]
-    pub fn blockers(&self, repairs: bool) -> [Blocker; 3] {
+    pub fn blockers(&self, broken: BrokenPackages) -> [Blocker; 3] {
         let seen = |kind, reason: Option<String>| {
             let yes = |reason| Evidence::Yes { reasons: vec![reason] };
             Blocker::new(kind, reason.map_or(Evidence::No, yes))
         };
         let changed = self.changed.map(|secs| format!("packages were changed {secs} s ago"));
-        let broken = (!self.broken.is_empty() && !repairs).then(|| to_finish(&self.broken));
+        let blocks = broken == BrokenPackages::Block && !self.broken.is_empty();
+        let broken = blocks.then(|| to_finish(&self.broken));
         [
             seen(Kind::PackagesAtWork, self.at_work.clone()),
             seen(Kind::PackagesBroken, broken),
@@ -117,12 +139,12 @@ mod tests {
     fn who_is_at_work_is_named_first_and_then_what_is_broken_with_what_to_type() {
         let broken: Vec<String> = (0..7).map(|n| format!("lab-{n} 2 is unpacked")).collect();
         let seen = Unfinished { broken, ..Unfinished::default() };
-        let said = seen.against_reboot().unwrap();
+        let said = seen.against_reboot().unwrap().to_string();
         assert!(said.contains("lab-4 2 is unpacked and 2 more"), "{said}");
         assert!(said.contains("`dpkg --configure -a`"), "{said}");
         let busy = "dpkg (pid 8) holds /var/lib/dpkg/lock".to_owned();
         let seen = Unfinished { at_work: Some(busy.clone()), ..seen };
-        assert_eq!(seen.against_reboot(), Some(busy));
+        assert_eq!(seen.against_reboot(), Some(RebootObstacle::Busy(busy)));
         assert_eq!(seen.verdict(), None);
     }
 
@@ -131,7 +153,11 @@ mod tests {
         let outlived = vec!["gone-tool 1 is half-configured".to_owned()];
         let seen = Unfinished { outlived, ..Unfinished::default() };
         assert_eq!(seen.against_reboot(), None);
-        assert!(seen.blockers(false).iter().all(|blocker| blocker.evidence == Evidence::No));
+        assert!(
+            seen.blockers(BrokenPackages::Block)
+                .iter()
+                .all(|blocker| blocker.evidence == Evidence::No)
+        );
         assert!(seen.verdict().unwrap().text.contains("gone-tool"));
     }
 }

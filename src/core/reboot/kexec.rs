@@ -58,6 +58,26 @@ impl Default for Note {
     }
 }
 
+/// Why a kernel is not started by kexec.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KexecObstacle {
+    /// An earlier request in this boot had no effect.
+    #[error("a reboot by kexec was asked for in this boot, and did not come")]
+    AlreadyRequested,
+    /// The kernel in this file failed to start by kexec.
+    #[error("{0} did not come up by kexec the last time")]
+    FailedBefore(String),
+}
+
+/// What started the running kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartedBy {
+    /// The firmware and the boot loader.
+    BootLoader,
+    /// The previous kernel.
+    Kexec,
+}
+
 impl Note {
     /// Whether it says nothing.
     #[must_use]
@@ -71,11 +91,11 @@ impl Note {
         Self { asked: Some(Asked { boot, kernel, withdrawn: false }), ..self }
     }
 
-    /// What has come of it, as the boot `now` tells. `by_kexec`: that is what has started its kernel.
+    /// What has come of it, as the boot `now` tells.
     #[must_use]
-    pub fn seen_from(mut self, now: &BootId, by_kexec: bool) -> Self {
+    pub fn seen_from(mut self, now: &BootId, started_by: StartedBy) -> Self {
         let over = self.asked.take_if(|asked| asked.boot != *now);
-        let failed = over.filter(|asked| !asked.withdrawn && !by_kexec);
+        let failed = over.filter(|asked| !asked.withdrawn && started_by != StartedBy::Kexec);
         self.failed.extend(failed.map(|asked| asked.kernel));
         self
     }
@@ -103,11 +123,11 @@ impl Note {
 
     /// Why a kernel is not to be started by kexec in the boot `now`.
     #[must_use]
-    pub fn against(&self, now: &BootId, kernel: &str) -> Option<String> {
+    pub fn against(&self, now: &BootId, kernel: &str) -> Option<KexecObstacle> {
         if self.asked.as_ref().is_some_and(|asked| asked.boot == *now) {
-            Some("a reboot by kexec was asked for in this boot, and did not come".to_owned())
+            Some(KexecObstacle::AlreadyRequested)
         } else if self.failed.contains(kernel) {
-            Some(format!("{kernel} did not come up by kexec the last time"))
+            Some(KexecObstacle::FailedBefore(kernel.to_owned()))
         } else {
             None
         }
@@ -128,30 +148,32 @@ mod tests {
 
     #[test]
     fn none_is_asked_for_twice_in_one_boot() {
-        assert!(asked().against(&boot("a"), "/boot/two").unwrap().contains("in this boot"));
-        assert_eq!(asked().seen_from(&boot("a"), false), asked());
+        assert!(
+            asked().against(&boot("a"), "/boot/two").unwrap().to_string().contains("in this boot")
+        );
+        assert_eq!(asked().seen_from(&boot("a"), StartedBy::BootLoader), asked());
         assert!(asked().withdrawn().against(&boot("a"), "/boot/one").is_some());
         assert!(asked().taken_back().is_empty());
     }
 
     #[test]
     fn every_kernel_that_did_not_come_up_is_remembered() {
-        let one = asked().seen_from(&boot("b"), false);
+        let one = asked().seen_from(&boot("b"), StartedBy::BootLoader);
         let two = one.clone().asking(boot("b"), "/boot/two".to_owned());
-        let both = two.clone().seen_from(&boot("c"), false);
+        let both = two.clone().seen_from(&boot("c"), StartedBy::BootLoader);
         for kernel in ["/boot/one", "/boot/two"] {
-            assert!(both.against(&boot("c"), kernel).unwrap().contains(kernel));
+            assert!(both.against(&boot("c"), kernel).unwrap().to_string().contains(kernel));
         }
         assert_eq!(both.against(&boot("c"), "/boot/three"), None);
-        assert_eq!(two.seen_from(&boot("c"), true), one);
-        assert!(asked().seen_from(&boot("b"), true).is_empty());
+        assert_eq!(two.seen_from(&boot("c"), StartedBy::Kexec), one);
+        assert!(asked().seen_from(&boot("b"), StartedBy::Kexec).is_empty());
     }
 
     #[test]
     fn a_kernel_that_was_unloaded_is_not_to_blame_for_the_next_boot() {
         assert!(asked().may_be_loaded(&boot("a")) && !asked().may_be_loaded(&boot("b")));
         assert!(!asked().withdrawn().may_be_loaded(&boot("a")));
-        assert!(asked().withdrawn().seen_from(&boot("b"), false).is_empty());
+        assert!(asked().withdrawn().seen_from(&boot("b"), StartedBy::BootLoader).is_empty());
     }
 
     #[test]
@@ -159,8 +181,13 @@ mod tests {
         let read = |text: &str| serde_json::from_str::<Note>(text).unwrap();
         let first = r#"{"schema":1,"boot":"a","kernel":"/boot/one","failed":"#;
         assert_eq!(read(&format!("{first}false}}")), asked());
-        assert_eq!(read(&format!("{first}true}}")), asked().seen_from(&boot("b"), false));
-        let both = asked().seen_from(&boot("b"), false).asking(boot("b"), "/boot/two".to_owned());
+        assert_eq!(
+            read(&format!("{first}true}}")),
+            asked().seen_from(&boot("b"), StartedBy::BootLoader)
+        );
+        let both = asked()
+            .seen_from(&boot("b"), StartedBy::BootLoader)
+            .asking(boot("b"), "/boot/two".to_owned());
         assert_eq!(read(&serde_json::to_string(&both).unwrap()), both);
     }
 }

@@ -36,11 +36,20 @@ pub struct Arrival {
     pub at: Now,
 }
 
+/// Who requested a reboot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestedBy {
+    /// lockkeeper itself; the reboot counts toward the limit.
+    Agent,
+    /// An administrator.
+    Person,
+}
+
 impl Reboots {
     /// A reboot that was ordered has led to `boot`.
-    pub fn made(&mut self, boot: &BootId, now: Now, by_a_person: bool) {
+    pub fn made(&mut self, boot: &BootId, now: Now, by: RequestedBy) {
         self.last = Some(Arrival { boot: boot.clone(), at: now });
-        if !by_a_person {
+        if by == RequestedBy::Agent {
             self.count = self.count.saturating_add(1);
         }
     }
@@ -131,7 +140,7 @@ mod tests {
     fn the_next_one_is_an_hour_away_whatever_the_clock_on_the_wall_says() {
         let mut reboots = Reboots::default();
         assert_eq!(code(&reboots, "a", now(0, 5)), "yes");
-        reboots.made(&boot("b"), now(0, 10), false);
+        reboots.made(&boot("b"), now(0, 10), RequestedBy::Agent);
         for wall in [-400 * HOUR, 0, 5, 400 * HOUR] {
             assert_eq!(code(&reboots, "b", now(wall, 10 + HOUR - 1)), "reboot-too-soon", "{wall}");
             assert_eq!(code(&reboots, "b", now(wall, 10 + HOUR)), "yes", "{wall}");
@@ -149,17 +158,17 @@ mod tests {
         reboots.see("v1");
         for n in 0..3 {
             assert_eq!(code(&reboots, "b", now(n * HOUR, (n + 1) * HOUR)), "yes", "{n}");
-            reboots.made(&boot("b"), now(n * HOUR, n * HOUR), false);
+            reboots.made(&boot("b"), now(n * HOUR, n * HOUR), RequestedBy::Agent);
         }
         reboots.see("v1");
         assert_eq!(code(&reboots, "b", now(90 * HOUR, 90 * HOUR)), "reboot-limit");
         // What a person orders neither counts nor opens the way for more.
-        reboots.made(&boot("b"), now(90 * HOUR, 90 * HOUR), true);
+        reboots.made(&boot("b"), now(90 * HOUR, 90 * HOUR), RequestedBy::Person);
         assert_eq!(code(&reboots, "b", now(99 * HOUR, 99 * HOUR)), "reboot-limit");
         reboots.see("v2");
         assert_eq!(code(&reboots, "b", now(90 * HOUR, 90 * HOUR)), "reboot-too-soon");
         assert_eq!(code(&reboots, "b", now(99 * HOUR, 99 * HOUR)), "yes");
-        reboots.made(&boot("b"), now(0, 0), false);
+        reboots.made(&boot("b"), now(0, 0), RequestedBy::Agent);
         reboots.updated();
         assert_eq!(code(&reboots, "b", now(0, 1)), "yes");
     }

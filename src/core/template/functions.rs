@@ -1,8 +1,6 @@
 //! The functions that a template may call: confd's plain ones, and Go's own.
 
-use super::Keys;
-use super::printf::printf;
-use super::value::Value;
+use super::{Keys, error::Mistake, keys::Names, printf::printf, value::Value};
 
 /// Each with the fewest and the most arguments it takes.
 const FUNCTIONS: &[(&str, usize, usize)] = &[
@@ -45,27 +43,28 @@ pub(super) fn is_function(name: &str) -> bool {
 }
 
 /// Calls a function. Errors name it.
-pub(super) fn call(name: &str, arguments: &[Value], keys: &Keys) -> Result<Value, String> {
-    let Some((_, fewest, most)) = FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
-        return Err(format!("{name:?} is not known here"));
+pub(super) fn call(name: &str, arguments: &[Value], keys: &Keys) -> Result<Value, Mistake> {
+    let Some(&(function, fewest, most)) = FUNCTIONS.iter().find(|(known, ..)| *known == name)
+    else {
+        return Err(Mistake::UnknownFunction(name.to_owned()));
     };
-    if !(*fewest..=*most).contains(&arguments.len()) {
-        return Err(format!("{name} is given {} arguments", arguments.len()));
+    if !(fewest..=most).contains(&arguments.len()) {
+        return Err(Mistake::ArgumentCount { function, given: arguments.len() });
     }
     of_keys(name, arguments, keys)
         .or_else(|| of_texts(name, arguments))
         .unwrap_or_else(|| of_go(name, arguments))
-        .map_err(|what| if what.starts_with(name) { what } else { format!("{name}: {what}") })
+        .map_err(|mistake| Mistake::InFunction { function, mistake: Box::new(mistake) })
 }
 
-type Outcome = Result<Value, String>;
+type Outcome = Result<Value, Mistake>;
 
 /// `None`: it is none of these.
 fn of_keys(name: &str, arguments: &[Value], keys: &Keys) -> Option<Outcome> {
     let known = ["exists", "get", "getv", "gets", "getvs", "ls", "lsdir"];
     known.contains(&name).then(|| {
         let key = text(&arguments[0])?;
-        let missing = || format!("there is no key {key}");
+        let missing = || Mistake::MissingKey(key.to_owned());
         match (name, arguments) {
             ("exists", _) => Ok(Value::Bool(keys.get(key).is_some())),
             ("get", _) => {
@@ -87,13 +86,14 @@ fn of_keys(name: &str, arguments: &[Value], keys: &Keys) -> Option<Outcome> {
                 values.sort();
                 Ok(Value::texts(values))
             }
-            _ => Ok(Value::texts(keys.list(key, name == "lsdir"))),
+            ("lsdir", _) => Ok(Value::texts(keys.list(key, Names::Directories))),
+            _ => Ok(Value::texts(keys.list(key, Names::All))),
         }
     })
 }
 
 fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
-    let outcome = |found: Result<String, String>| found.map(Value::Text);
+    let outcome = |found: Result<String, Mistake>| found.map(Value::Text);
     Some(match (name, arguments) {
         ("base", [path]) => outcome(text(path).map(base)),
         ("dir", [path]) => outcome(text(path).map(dir)),
@@ -111,7 +111,7 @@ fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
             let texts: Result<Vec<_>, _> = list.iter().map(text).collect();
             outcome(texts.and_then(|texts| Ok(texts.join(text(with)?))))
         }
-        ("join", [other, _]) => Err(format!("needs a list, and this is {}", other.kind())),
+        ("join", [other, _]) => Err(Mistake::NeedsList(other.kind())),
         ("replace", [value, from, to, Value::Int(times)]) => {
             outcome(both(from, to).and_then(|(from, to)| {
                 let value = text(value)?;
@@ -122,7 +122,7 @@ fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
                 ))
             }))
         }
-        ("replace", _) => Err("how often must be a number".to_owned()),
+        ("replace", _) => Err(Mistake::NeedsCount),
         _ => return None,
     })
 }
@@ -132,7 +132,7 @@ fn of_go(name: &str, arguments: &[Value]) -> Outcome {
     let final_one = || arguments.last().cloned().unwrap_or(Value::Nothing);
     match (name, arguments) {
         ("eq", [one, others @ ..]) => {
-            let same: Result<Vec<bool>, String> =
+            let same: Result<Vec<bool>, Mistake> =
                 others.iter().map(|other| same(one, other)).collect();
             Ok(Value::Bool(same?.contains(&true)))
         }
@@ -162,36 +162,36 @@ fn of_go(name: &str, arguments: &[Value]) -> Outcome {
                 Value::Text(text) => text.len(),
                 Value::List(list) => list.len(),
                 Value::Map(map) => map.len(),
-                other => return Err(format!("{} has no length", other.kind())),
+                other => return Err(Mistake::NoLength(other.kind())),
             };
-            i64::try_from(length).map(Value::Int).map_err(|error| error.to_string())
+            Ok(Value::Int(i64::try_from(length).unwrap_or(i64::MAX)))
         }
         ("index", [Value::List(list), Value::Int(at)]) => {
             let found = usize::try_from(*at).ok().and_then(|at| list.get(at));
-            found.cloned().ok_or_else(|| format!("{at} of {} is not there", list.len()))
+            found.cloned().ok_or(Mistake::OutOfRange { index: *at, length: list.len() })
         }
-        ("index", _) => Err("needs a list and a number".to_owned()),
+        ("index", _) => Err(Mistake::NeedsListAndIndex),
         ("print", _) => Ok(Value::Text(print(arguments))),
         ("printf", _) => {
             let format = first.map(text).transpose()?.unwrap_or_default();
             printf(format, &arguments[1..]).map(Value::Text)
         }
-        _ => Err("is not known here".to_owned()),
+        _ => Err(Mistake::UnknownFunction(name.to_owned())),
     }
 }
 
-fn text(value: &Value) -> Result<&str, String> {
+fn text(value: &Value) -> Result<&str, Mistake> {
     match value {
         Value::Text(text) => Ok(text),
-        other => Err(format!("needs a text, and this is {}", other.kind())),
+        other => Err(Mistake::NeedsText(other.kind())),
     }
 }
 
-fn both<'a>(one: &'a Value, other: &'a Value) -> Result<(&'a str, &'a str), String> {
+fn both<'a>(one: &'a Value, other: &'a Value) -> Result<(&'a str, &'a str), Mistake> {
     Ok((text(one)?, text(other)?))
 }
 
-fn same(one: &Value, other: &Value) -> Result<bool, String> {
+fn same(one: &Value, other: &Value) -> Result<bool, Mistake> {
     match (one, other) {
         (Value::Text(_), Value::Text(_))
         | (Value::Int(_), Value::Int(_))
@@ -200,8 +200,8 @@ fn same(one: &Value, other: &Value) -> Result<bool, String> {
     }
 }
 
-fn unlike(one: &Value, other: &Value) -> String {
-    format!("{} and {} are not compared", one.kind(), other.kind())
+fn unlike(one: &Value, other: &Value) -> Mistake {
+    Mistake::NotComparable(one.kind(), other.kind())
 }
 
 fn split(value: &str, by: &str) -> Value {

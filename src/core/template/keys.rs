@@ -2,6 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::error::Mistake;
+
+/// Which names [`Keys::list`] returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Names {
+    /// Keys and directories.
+    All,
+    /// Only names with keys below them.
+    Directories,
+}
+
 /// Keys with their values. Each key is a path, `/service/web-1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys(BTreeMap<String, String>);
@@ -44,9 +55,9 @@ impl Keys {
     }
 
     /// Those that match a pattern, by key.
-    pub(super) fn all(&self, pattern: &str) -> Result<Vec<(String, String)>, String> {
+    pub(super) fn all(&self, pattern: &str) -> Result<Vec<(String, String)>, Mistake> {
         if pattern.contains(['[', '\\']) {
-            return Err(format!("pattern {pattern:?}: only * and ? are known here"));
+            return Err(Mistake::InvalidPattern(pattern.to_owned()));
         }
         let pattern: Vec<char> = pattern.chars().collect();
         let fits = |key: &str| matches(&pattern, &key.chars().collect::<Vec<_>>());
@@ -54,17 +65,17 @@ impl Keys {
         Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
-    /// The names directly below a path; with `folders`, only those that have something below them.
-    pub(super) fn list(&self, path: &str, folders: bool) -> Vec<String> {
+    /// The names directly below a path.
+    pub(super) fn list(&self, path: &str, names: Names) -> Vec<String> {
         let path = path.trim_end_matches('/');
         let below = self.0.keys().filter_map(|key| {
-            if key == path && !folders {
+            if key == path && names == Names::All {
                 return key.rsplit('/').next();
             }
             let rest = key.strip_prefix(path)?.strip_prefix('/')?;
             match rest.split_once('/') {
                 Some((folder, _)) => Some(folder),
-                None => (!folders).then_some(rest),
+                None => (names == Names::All).then_some(rest),
             }
         });
         below.map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect()
@@ -144,10 +155,10 @@ mod tests {
     #[test]
     fn names_below_a_path_are_listed_once() {
         let keys: Keys = found(&["/a/b/x", "/a/b/y", "/a/c", "/ab/d"]).into_iter().collect();
-        assert_eq!(keys.list("/a", false), ["b", "c"]);
-        assert_eq!(keys.list("/a/", true), ["b"]);
-        assert_eq!(keys.list("/a/c", false), ["c"]);
-        assert_eq!(keys.list("/", false), ["a", "ab"]);
+        assert_eq!(keys.list("/a", Names::All), ["b", "c"]);
+        assert_eq!(keys.list("/a/", Names::Directories), ["b"]);
+        assert_eq!(keys.list("/a/c", Names::All), ["c"]);
+        assert_eq!(keys.list("/", Names::All), ["a", "ab"]);
     }
 
     #[test]

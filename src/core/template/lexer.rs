@@ -1,6 +1,6 @@
 //! A template's text into tokens.
 
-use super::error::TemplateError;
+use super::error::{Mistake, TemplateError};
 
 /// A piece of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,17 +44,16 @@ pub(super) fn lex(text: &str) -> Result<Vec<Piece>, TemplateError> {
         if !before.is_empty() {
             pieces.push(Piece::Text(before.to_owned()));
         }
-        let wrong = |what: String| TemplateError { line: at, what };
+        let wrong = |mistake| TemplateError { line: at, mistake };
         let inner = if let Some(comment) = after.strip_prefix("/*") {
-            let (_, end) =
-                comment.split_once("*/").ok_or_else(|| wrong("a comment has no end".into()))?;
+            let (_, end) = comment.split_once("*/").ok_or_else(|| wrong(Mistake::OpenComment))?;
             let end = end.strip_prefix(" -").map_or((end, false), |end| (end, true));
             let close = end.0.strip_prefix("}}");
-            let close = close.ok_or_else(|| wrong("a comment does not end with */}}".into()))?;
+            let close = close.ok_or_else(|| wrong(Mistake::TextAfterComment))?;
             trim = end.1;
             &after[..after.len() - close.len()]
         } else {
-            let length = action_length(after).ok_or_else(|| wrong("{{ without }}".into()))?;
+            let length = action_length(after).ok_or_else(|| wrong(Mistake::OpenAction))?;
             let (mut inner, _) = after.split_at(length);
             trim = inner.ends_with(" -") || inner.ends_with("\n-") || inner.ends_with("\t-");
             if trim {
@@ -102,7 +101,7 @@ fn action_length(text: &str) -> Option<usize> {
     None
 }
 
-fn tokens(action: &str) -> Result<Vec<Token>, String> {
+fn tokens(action: &str) -> Result<Vec<Token>, Mistake> {
     let mut found = Vec::new();
     let (mut rest, mut blank) = (action, true);
     while let Some(first) = rest.chars().next() {
@@ -134,7 +133,7 @@ fn tokens(action: &str) -> Result<Vec<Token>, String> {
         } else {
             let name = word(rest);
             if name.is_empty() {
-                return Err(format!("{first:?} is not known here"));
+                return Err(Mistake::UnknownCharacter(first));
             }
             found.push(Token::Word(name.to_owned()));
             name.len()
@@ -150,18 +149,17 @@ fn word(text: &str) -> &str {
     &text[..end.unwrap_or(text.len())]
 }
 
-fn number(text: &str) -> Result<(i64, usize), String> {
+fn number(text: &str) -> Result<(i64, usize), Mistake> {
     let end = text[1..].find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
     let number = &text[..end.map_or(text.len(), |end| end + 1)];
-    let value = number.parse().map_err(|_| format!("{number} is no whole number"))?;
+    let value = number.parse().map_err(|_| Mistake::InvalidNumber(number.to_owned()))?;
     Ok((value, number.len()))
 }
 
 /// The text that begins here, and how long it is with its quotes.
-fn literal(text: &str) -> Result<(String, usize), String> {
-    let open = "a text has no end".to_owned();
+fn literal(text: &str) -> Result<(String, usize), Mistake> {
     if let Some(raw) = text.strip_prefix('`') {
-        let (inner, _) = raw.split_once('`').ok_or(open)?;
+        let (inner, _) = raw.split_once('`').ok_or(Mistake::OpenText)?;
         return Ok((inner.to_owned(), inner.len() + 2));
     }
     let mut value = String::new();
@@ -169,15 +167,15 @@ fn literal(text: &str) -> Result<(String, usize), String> {
     while let Some((at, letter)) = letters.next() {
         match letter {
             '"' => return Ok((value, at + 1)),
-            '\n' => return Err(open),
+            '\n' => return Err(Mistake::OpenText),
             '\\' => value.push(match letters.next().map(|(_, letter)| letter) {
                 Some('n') => '\n',
                 Some('t') => '\t',
                 Some(same @ ('"' | '\\')) => same,
-                other => return Err(format!("\\{} is not known here", other.unwrap_or(' '))),
+                other => return Err(Mistake::UnknownEscape(other.unwrap_or(' '))),
             }),
             letter => value.push(letter),
         }
     }
-    Err(open)
+    Err(Mistake::OpenText)
 }

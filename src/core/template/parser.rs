@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 
 use super::{
-    error::TemplateError,
+    error::{Mistake, TemplateError},
     functions::is_function,
     lexer::{Piece, Token},
 };
@@ -80,13 +80,13 @@ pub(super) fn parse(pieces: Vec<Piece>) -> Result<Vec<Node>, TemplateError> {
     let mut pieces = pieces.into_iter().peekable();
     match nodes(&mut pieces)? {
         (nodes, Close::Template, _) => Ok(nodes),
-        (_, Close::End, line) => Err(wrong(line, "end without if, with or range")),
-        (_, Close::Else(..), line) => Err(wrong(line, "else without if, with or range")),
+        (_, Close::End, line) => Err(wrong(line, Mistake::OutsideBlock("end"))),
+        (_, Close::Else(..), line) => Err(wrong(line, Mistake::OutsideBlock("else"))),
     }
 }
 
-fn wrong(line: usize, what: &str) -> TemplateError {
-    TemplateError { line, what: what.to_owned() }
+fn wrong(line: usize, mistake: Mistake) -> TemplateError {
+    TemplateError { line, mistake }
 }
 
 /// The nodes up to an end, which end, and on which line.
@@ -103,7 +103,7 @@ fn nodes(pieces: &mut Pieces) -> Result<(Vec<Node>, Close, usize), TemplateError
         let first = match tokens.first() {
             Some(Token::Word(word)) => word.clone(),
             Some(_) => String::new(),
-            None => return Err(wrong(line, "nothing between {{ and }}")),
+            None => return Err(wrong(line, Mistake::EmptyAction)),
         };
         match first.as_str() {
             "end" if tokens.len() == 1 => return Ok((found, Close::End, line)),
@@ -125,24 +125,24 @@ fn block(
 ) -> Result<Node, TemplateError> {
     let (names, new, rest) = assignment(tokens);
     if !new || names.len() > if kind == Kind::Range { 2 } else { 1 } {
-        return Err(wrong(line, "these variables are not known here"));
+        return Err(wrong(line, Mistake::InvalidBlockVariables));
     }
     let over = pipeline(line, rest)?;
     let (body, end, _) = nodes(pieces)?;
     let otherwise = match end {
         Close::End => Vec::new(),
-        Close::Template => return Err(wrong(line, "there is no end to this")),
+        Close::Template => return Err(wrong(line, Mistake::OpenBlock)),
         Close::Else(at, tokens) if tokens.is_empty() => match nodes(pieces)? {
             (nodes, Close::End, _) => nodes,
-            (_, Close::Else(..), _) => return Err(wrong(at, "two times else")),
-            (_, Close::Template, _) => return Err(wrong(line, "there is no end to this")),
+            (_, Close::Else(..), _) => return Err(wrong(at, Mistake::SecondElse)),
+            (_, Close::Template, _) => return Err(wrong(line, Mistake::OpenBlock)),
         },
         // Both have one end.
         Close::Else(at, mut tokens) => match (tokens.first(), kind) {
             (Some(Token::Word(word)), Kind::If) if word == "if" => {
                 vec![block(pieces, at, Kind::If, tokens.split_off(1))?]
             }
-            _ => return Err(wrong(at, "only \"else\" and \"else if\" are known here")),
+            _ => return Err(wrong(at, Mistake::InvalidElse)),
         },
     };
     Ok(Node::Block(Block { line, kind, names, over, body, otherwise }))
@@ -154,7 +154,7 @@ fn simple(line: usize, tokens: Vec<Token>) -> Result<Node, TemplateError> {
     match (names.pop(), names.is_empty()) {
         (None, _) => Ok(Node::Print(line, value)),
         (Some(name), true) => Ok(Node::Set { line, name, new, value }),
-        (Some(_), false) => Err(wrong(line, "two variables are for range only")),
+        (Some(_), false) => Err(wrong(line, Mistake::TwoVariables)),
     }
 }
 
@@ -178,14 +178,14 @@ fn assignment(mut tokens: Vec<Token>) -> (Vec<String>, bool, Vec<Token>) {
 
 fn pipeline(line: usize, tokens: Vec<Token>) -> Result<Pipeline, TemplateError> {
     let mut tokens = tokens.into_iter().peekable();
-    let (found, closed) = commands(&mut tokens).map_err(|what| TemplateError { line, what })?;
-    if closed { Err(wrong(line, "\")\" without \"(\"")) } else { Ok(found) }
+    let (found, closed) = commands(&mut tokens).map_err(|mistake| wrong(line, mistake))?;
+    if closed { Err(wrong(line, Mistake::UnopenedParenthesis)) } else { Ok(found) }
 }
 
 /// The commands up to the end, or to a `)`; whether it was that.
 fn commands(
     tokens: &mut Peekable<impl Iterator<Item = Token>>,
-) -> Result<(Pipeline, bool), String> {
+) -> Result<(Pipeline, bool), Mistake> {
     let (mut found, mut command) = (Vec::new(), Vec::new());
     let closed = loop {
         let what = match tokens.next() {
@@ -197,9 +197,9 @@ fn commands(
             }
             Some(Token::Sign("(")) => match commands(&mut *tokens)? {
                 (inner, true) => What::Inner(inner),
-                (_, false) => return Err("\"(\" without \")\"".to_owned()),
+                (_, false) => return Err(Mistake::UnclosedParenthesis),
             },
-            Some(Token::Sign(sign)) => return Err(format!("{sign:?} is not known in this place")),
+            Some(Token::Sign(sign)) => return Err(Mistake::MisplacedSign(sign)),
             Some(Token::Dot) => What::Dot,
             Some(Token::Field { name, follows: false }) => {
                 command.push(Operand {
@@ -209,7 +209,7 @@ fn commands(
                 continue;
             }
             Some(Token::Field { name, follows: true }) => {
-                return Err(format!(".{name} is not known in this place"));
+                return Err(Mistake::MisplacedField(name));
             }
             Some(Token::Variable(name)) => What::Variable(name),
             Some(Token::Text(text)) => What::Text(text),
@@ -218,13 +218,13 @@ fn commands(
                 "true" => What::Bool(true),
                 "false" => What::Bool(false),
                 name if is_function(name) => What::Function(word),
-                _ => return Err(format!("{word:?} is not known here")),
+                _ => return Err(Mistake::UnknownFunction(word)),
             },
         };
         command.push(Operand { what, fields: fields(tokens) });
     };
     if command.is_empty() {
-        return Err("a value is missing".to_owned());
+        return Err(Mistake::MissingValue);
     }
     found.push(command);
     Ok((found, closed))

@@ -1,8 +1,8 @@
 //! Go's `printf`, as far as a template needs it: `%s %v %d %q %t %%`, with a width.
 
-use super::value::Value;
+use super::{error::Mistake, value::Value};
 
-pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
+pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, Mistake> {
     let mut text = String::new();
     let mut arguments = arguments.iter();
     let mut letters = format.chars().peekable();
@@ -23,8 +23,7 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, String
             text.push('%');
             continue;
         }
-        let value =
-            arguments.next().ok_or_else(|| format!("printf: nothing is given for %{verb}"))?;
+        let value = arguments.next().ok_or(Mistake::VerbWithoutArgument(verb))?;
         let shown = match (verb, value) {
             ('v', value) => value.to_string(),
             ('s', Value::Text(text)) => text.clone(),
@@ -32,9 +31,9 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, String
             ('d', Value::Int(number)) => number.to_string(),
             ('t', Value::Bool(value)) => value.to_string(),
             ('s' | 'q' | 'd' | 't', other) => {
-                return Err(format!("printf: %{verb} does not go with {}", other.kind()));
+                return Err(Mistake::VerbMismatch { verb, kind: other.kind() });
             }
-            _ => return Err(format!("printf: %{verb} is not known here")),
+            _ => return Err(Mistake::UnknownVerb(verb)),
         };
         let gap = width.saturating_sub(shown.chars().count());
         match (left, zeros) {
@@ -47,7 +46,7 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, String
         }
     }
     if arguments.next().is_some() {
-        return Err("printf: more is given than the format names".to_owned());
+        return Err(Mistake::ExtraArguments);
     }
     Ok(text)
 }

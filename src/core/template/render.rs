@@ -2,7 +2,7 @@
 
 use super::{
     Keys,
-    error::TemplateError,
+    error::{Mistake, TemplateError},
     functions::call,
     parser::{Block, Command, Kind, Node, Operand, Pipeline, What},
     value::Value,
@@ -44,13 +44,13 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn set(&mut self, name: &str, new: bool, value: Value) -> Result<(), String> {
+    fn set(&mut self, name: &str, new: bool, value: Value) -> Result<(), Mistake> {
         if new {
             self.variables.push((name.to_owned(), value));
             return Ok(());
         }
         let known = self.variables.iter_mut().rev().find(|(known, _)| known == name);
-        known.ok_or_else(|| format!("there is no variable ${name}"))?.1 = value;
+        known.ok_or_else(|| Mistake::UnknownVariable(name.to_owned()))?.1 = value;
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Work<'_> {
             }
             (Kind::Range, Value::List(_)) => self.nodes(otherwise, dot)?,
             (Kind::Range, other) => {
-                return Err(at(*line)(format!("range needs a list, and this is {}", other.kind())));
+                return Err(at(*line)(Mistake::RangeNeedsList(other.kind())));
             }
             (Kind::If | Kind::With, _) => {
                 self.variables.extend(names.iter().map(|name| (name.clone(), value.clone())));
@@ -87,12 +87,12 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn value(&self, pipeline: &Pipeline, dot: &Value) -> Result<Value, String> {
+    fn value(&self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Mistake> {
         let mut piped = None;
         for command in pipeline {
             piped = Some(self.command(command, dot, piped)?);
         }
-        piped.ok_or_else(|| "a value is missing".to_owned())
+        piped.ok_or(Mistake::MissingValue)
     }
 
     fn command(
@@ -100,14 +100,14 @@ impl Work<'_> {
         command: &Command,
         dot: &Value,
         piped: Option<Value>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Mistake> {
         let [first, rest @ ..] = command.as_slice() else {
-            return Err("a value is missing".into());
+            return Err(Mistake::MissingValue);
         };
         let function = match &first.what {
             What::Function(name) => name,
             _ if rest.is_empty() && piped.is_none() => return self.operand(first, dot),
-            _ => return Err("arguments are given to what is no function".to_owned()),
+            _ => return Err(Mistake::NotAFunction),
         };
         let mut arguments = Vec::with_capacity(rest.len() + 1);
         for operand in rest {
@@ -117,12 +117,12 @@ impl Work<'_> {
         fields(call(function, &arguments, self.keys)?, &first.fields)
     }
 
-    fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
+    fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, Mistake> {
         let value = match &operand.what {
             What::Dot => dot.clone(),
             What::Variable(name) => {
                 let known = self.variables.iter().rev().find(|(known, _)| known == name);
-                known.ok_or_else(|| format!("there is no variable ${name}"))?.1.clone()
+                known.ok_or_else(|| Mistake::UnknownVariable(name.clone()))?.1.clone()
             }
             What::Text(text) => Value::Text(text.clone()),
             What::Int(number) => Value::Int(*number),
@@ -134,10 +134,10 @@ impl Work<'_> {
     }
 }
 
-fn fields(value: Value, fields: &[String]) -> Result<Value, String> {
+fn fields(value: Value, fields: &[String]) -> Result<Value, Mistake> {
     fields.iter().try_fold(value, |value, field| value.field(field))
 }
 
-fn at(line: usize) -> impl Fn(String) -> TemplateError {
-    move |what| TemplateError { line, what }
+fn at(line: usize) -> impl Fn(Mistake) -> TemplateError {
+    move |mistake| TemplateError { line, mistake }
 }

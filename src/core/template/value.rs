@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use super::error::Mistake;
+
 /// A value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -41,7 +43,7 @@ impl Value {
     }
 
     /// Its field.
-    pub(super) fn field(&self, name: &str) -> Result<Self, String> {
+    pub(super) fn field(&self, name: &str) -> Result<Self, Mistake> {
         let found = match (self, name) {
             (Self::Pair(key, _), "Key") => Some(key),
             (Self::Pair(_, value), "Value") => Some(value),
@@ -51,7 +53,7 @@ impl Value {
         found
             .cloned()
             .map(Self::Text)
-            .ok_or_else(|| format!("{} has no field .{name}", self.kind()))
+            .ok_or_else(|| Mistake::UnknownField { kind: self.kind(), field: name.to_owned() })
     }
 
     /// What it is, for people.

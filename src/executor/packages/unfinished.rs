@@ -67,7 +67,7 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
 /// When it cannot be determined.
 pub(crate) async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
     let condition = package_manager::condition(&context.layout).await?;
-    Ok(begun(context, condition).await?.against_reboot())
+    Ok(begun(context, condition).await?.against_reboot().map(|obstacle| obstacle.to_string()))
 }
 
 /// Who is at work, and what was begun and not finished.

@@ -7,7 +7,7 @@ use lockkeeper_boot::{
 };
 use lockkeeper_core::{
     error::chain,
-    reboot::kexec::{Note, SCHEMA},
+    reboot::kexec::{Note, SCHEMA, StartedBy},
     time::BootId,
 };
 use lockkeeper_host::{boot, state_file};
@@ -20,7 +20,12 @@ use crate::{context::Context, error::WorkloadError};
 fn noted(context: &Context) -> Result<(Note, BootId), WorkloadError> {
     let now = BootId(boot::boot_id()?);
     let before: Note = state_file::read(&context.kexec, SCHEMA)?.unwrap_or_default();
-    let note = before.clone().seen_from(&now, kexec::has_started_this(&context.layout));
+    let started_by = if kexec::has_started_this(&context.layout) {
+        StartedBy::Kexec
+    } else {
+        StartedBy::BootLoader
+    };
+    let note = before.clone().seen_from(&now, started_by);
     if note != before {
         keep(context, &note)?;
     }
@@ -44,7 +49,7 @@ pub fn next(context: &Context) -> Result<Start, String> {
     let next = boot_loader::next_start(&context.layout)?;
     let (note, now) = noted(context).map_err(|error| chain(&error))?;
     match note.against(&now, &next.kernel.to_string_lossy()) {
-        Some(why) => Err(why),
+        Some(why) => Err(why.to_string()),
         None => Ok(next),
     }
 }

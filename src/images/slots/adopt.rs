@@ -146,7 +146,7 @@ impl Slots {
         };
         let _lock = self.alone()?;
         self.free_of_trials()?;
-        images::may_abandon(&self.here()?).map_err(SlotError::Refused)?;
+        images::may_abandon(&self.here()?).map_err(|why| SlotError::Refused(why.to_string()))?;
         self.place.adopt(&Adopted { complete: false, ..adopted.clone() })?;
         let own = (Choice::Default, &*adopted.saved_entry);
         self.choose(&[(Choice::Once, ""), (Choice::Damaged, ""), own])?;

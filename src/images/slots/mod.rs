@@ -129,7 +129,9 @@ impl Slots {
         let Some(((_, standing), Some(record))) = both else {
             return Err(SlotError::refused(format!("slot {name} is empty")));
         };
-        images::may_try(name, standing, &here, again).map_err(SlotError::Refused)?;
+        let retry = if again { images::Retry::Allow } else { images::Retry::Refuse };
+        images::may_try(name, standing, &here, retry)
+            .map_err(|why| SlotError::Refused(why.to_string()))?;
         self.free_of_trials()?;
         self.forget_plans(&record.image)?;
         self.arm_slot(name, record, &here, self.settings.deadline)?;
@@ -172,7 +174,7 @@ impl Slots {
         let _lock = self.lock()?;
         self.free_of_trials()?;
         let here = self.here()?;
-        let name = images::may_confirm(&here).map_err(SlotError::Refused)?;
+        let name = images::may_confirm(&here).map_err(|why| SlotError::Refused(why.to_string()))?;
         self.keep(name)?;
         self.flush()?;
         Ok(format!("slot {name} is good, and the default from now on"))
@@ -248,7 +250,8 @@ impl Slots {
         standings: &[(Name, SlotState); 2],
         records: &[Option<Record>; 2],
     ) -> Result<Name, SlotError> {
-        let name = images::writable(standings, here).map_err(SlotError::Refused)?;
+        let name =
+            images::writable(standings, here).map_err(|why| SlotError::Refused(why.to_string()))?;
         for ((_, standing), record) in standings.iter().zip(records) {
             if let (SlotState::Bad(_), Some(record)) = (standing, record) {
                 self.place.deny(&record.image)?;

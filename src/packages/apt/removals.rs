@@ -3,7 +3,7 @@
 use lockkeeper_core::packages::{
     choice::Rules,
     plan::Removal,
-    removal::{self, Removable},
+    removal::{self, Removable, RemovalObstacle},
 };
 use lockkeeper_host::layout::Layout;
 
@@ -35,7 +35,7 @@ pub(super) async fn refused(
     layout: &Layout,
     rules: &Rules,
     names: &[String],
-) -> Result<Vec<(Removal, &'static str)>, AptError> {
+) -> Result<Vec<(Removal, RemovalObstacle)>, AptError> {
     let mut refused = Vec::new();
     if names.is_empty() {
         return Ok(refused);

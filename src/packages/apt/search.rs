@@ -9,6 +9,7 @@ use lockkeeper_core::{
         choice::{Candidate, Code, Objection, Rules},
         deb_version,
         plan::PackageChange,
+        removal::RemovalObstacle,
     },
 };
 use lockkeeper_host::layout::Layout;
@@ -36,7 +37,7 @@ pub(super) struct Search {
     /// What they refused, by package and version.
     pub refused: BTreeMap<(String, String, String), Objection>,
     /// The packages that must not be removed for any of it, and why.
-    pub needed: BTreeMap<String, &'static str>,
+    pub needed: BTreeMap<String, RemovalObstacle>,
     /// What is out of apt's sight for that.
     hidden: Hidden,
     /// The installed packages, as apt saw them with the lists of broken sources.

@@ -7,7 +7,7 @@ use std::{
 
 use lockkeeper_core::digest::{hex, is_sha256};
 use lockkeeper_host::{command::Command, state_file};
-use lockkeeper_publish::bucket::{self, Bucket};
+use lockkeeper_publish::bucket::{self, Bucket, Caching};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -105,13 +105,16 @@ async fn by_rsync(public: &Path, target: &str) -> Result<String, CliError> {
 }
 
 async fn into_bucket(public: &Path, target: &str) -> Result<String, CliError> {
-    let bucket = Bucket::of_environment(target).map_err(CliError::Failed)?;
+    let bucket =
+        Bucket::of_environment(target).map_err(|error| CliError::Failed(error.to_string()))?;
     let (last, first) = (bucket.read(LAST).await, bucket.read(FIRST).await);
     check(public, target, |file| if file == LAST { last.clone() } else { first.clone() })?;
     let (files, mut new) = (files(public)?, 0);
     for file in &files {
-        let (name, fixed) = (file.to_string_lossy(), file != Path::new(LAST));
-        let put = bucket.put(&name, &public.join(file), digest_in(file), fixed).await;
+        let name = file.to_string_lossy();
+        let caching =
+            if file == Path::new(LAST) { Caching::Revalidate } else { Caching::Immutable };
+        let put = bucket.put(&name, &public.join(file), digest_in(file), caching).await;
         new += usize::from(put.map_err(|why| CliError::Failed(format!("{target}: {why}")))?);
     }
     Ok(format!("{new} of {} files are new", files.len()))

@@ -26,7 +26,7 @@ impl Source {
         match Url::parse(text) {
             Ok(url) if matches!(url.scheme(), "http" | "https") => {
                 let remote = Remote::new(&[url], None, Manners::default());
-                Ok(Self::Server(remote.map_err(CliError::Failed)?))
+                Ok(Self::Server(remote.map_err(|error| CliError::Failed(error.to_string()))?))
             }
             _ if Path::new(text).is_dir() => Ok(Self::Folder(Folder::new(Path::new(text)))),
             _ => {

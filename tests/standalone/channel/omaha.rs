@@ -14,7 +14,7 @@ use lockkeeper_core::{
     },
     cycle::state::Cause,
 };
-use lockkeeper_download::omaha::{Client, Server};
+use lockkeeper_download::omaha::{Client, Server, Update};
 use semver::Version;
 use tempfile::TempDir;
 
@@ -43,7 +43,10 @@ impl Talk {
     }
 
     async fn ask(&self, current: &str) -> Result<Paced, String> {
-        self.client.ask(&self.server, Some(&version(current)), true, When::Now).await
+        self.client
+            .ask(&self.server, Some(&version(current)), Update::Wanted, When::Now)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// The versions that the server lets a node have, and why.
@@ -122,7 +125,8 @@ async fn an_update_goes_from_its_offer_to_its_end_though_the_server_is_asked_on_
         "web-1".to_owned(),
         talk.dir.path().join(NODE).join("omaha.json"),
     );
-    let paced = again.ask(&talk.server, Some(&version("1.0.0")), true, When::Now).await.unwrap();
+    let paced =
+        again.ask(&talk.server, Some(&version("1.0.0")), Update::Wanted, When::Now).await.unwrap();
     assert_eq!(paced.versions, [version("1.1.0")].into());
     talk.tell(&[News::Installed]).await;
     talk.client.healthy(&talk.server, Some(&version("1.0.0"))).await.unwrap();
@@ -143,7 +147,7 @@ async fn an_end_that_was_not_heard_is_told_with_the_next_check() {
     talk.tell(&[News::Begun]).await;
     talk.omaha.with(|fleet| fleet.instead = Some(("503 Later", "X: y".to_owned(), vec![])));
     let current = Some(version("1.1.0"));
-    let said = talk.client.healthy(&talk.server, current.as_ref()).await.unwrap_err();
+    let said = talk.client.healthy(&talk.server, current.as_ref()).await.unwrap_err().to_string();
     assert!(said.contains("503"), "{said}");
     talk.omaha.with(|fleet| {
         fleet.instead = None;
@@ -165,14 +169,14 @@ async fn a_node_that_is_held_back_says_why_and_goes_when_another_is_done() {
     talk.omaha.with(|fleet| fleet.most = 1);
     let one = version("1.0.0");
     assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    let held = other.ask(&talk.server, Some(&one), true, When::Now).await.unwrap();
+    let held = other.ask(&talk.server, Some(&one), Update::Wanted, When::Now).await.unwrap();
     assert_eq!(
         (held.versions.len(), held.why.as_deref()),
         (0, Some("enough other nodes are being updated"))
     );
     talk.tell(&[News::Begun, News::Failed(Cause::Health), News::RolledBack]).await;
     assert_eq!(talk.omaha.heard(), ["13/1/0", "3/0/1", "3/0/44"]);
-    let granted = other.ask(&talk.server, Some(&one), true, When::Now).await.unwrap();
+    let granted = other.ask(&talk.server, Some(&one), Update::Wanted, When::Now).await.unwrap();
     assert_eq!(granted.versions, [version("1.1.0")].into());
     talk.omaha.with(|fleet| fleet.enabled = false);
     let (versions, why) = talk.asked("1.0.0").await;
@@ -244,7 +248,8 @@ async fn a_server_that_does_not_answer_as_it_should_is_no_leave() {
     }
     talk.omaha.with(|fleet| fleet.instead = None);
     let stranger = server(&talk.omaha, "{00000000-0000-0000-0000-000000000000}");
-    let said = talk.client.ask(&stranger, None, true, When::Now).await.unwrap_err();
+    let said =
+        talk.client.ask(&stranger, None, Update::Wanted, When::Now).await.unwrap_err().to_string();
     assert!(said.contains("does not know the application, or has no such track"), "{said}");
     talk.omaha.is_content();
 }
@@ -263,7 +268,7 @@ fn recorded_answers_are_understood() {
     assert_eq!((read("underway").offer(), read("underway").heard), (Ok(Offer::Underway), 1));
     assert_eq!(read("polled").offer(), Ok(Offer::Release(version("2026.9.0"))));
     assert_eq!(read("polled").check.unwrap().wait, Some(7200));
-    let unknown = read("unknown").offer().unwrap_err();
+    let unknown = read("unknown").offer().unwrap_err().to_string();
     assert!(unknown.ends_with("(error-unknownApplicationOrGroup)"), "{unknown}");
 }
 
@@ -272,7 +277,8 @@ async fn a_node_asks_when_it_may_begin_and_goes_on_with_what_it_was_offered() {
     let talk = Talk::new().await;
     talk.omaha.offer("1.1.0");
     let one = version("1.0.0");
-    let asked = async |when| talk.client.ask(&talk.server, Some(&one), true, when).await.unwrap();
+    let asked =
+        async |when| talk.client.ask(&talk.server, Some(&one), Update::Wanted, when).await.unwrap();
     let paced = asked(When::Later(None)).await;
     assert_eq!(paced.why.as_deref(), Some("it is asked when this node may be updated"));
     assert!(paced.versions.is_empty());
@@ -288,8 +294,11 @@ async fn a_node_asks_when_it_may_begin_and_goes_on_with_what_it_was_offered() {
 async fn a_node_that_would_take_nothing_only_says_that_it_is_there() {
     let talk = Talk::new().await;
     talk.omaha.offer("1.1.0");
-    let paced =
-        talk.client.ask(&talk.server, Some(&version("1.0.0")), false, When::Now).await.unwrap();
+    let paced = talk
+        .client
+        .ask(&talk.server, Some(&version("1.0.0")), Update::NotWanted, When::Now)
+        .await
+        .unwrap();
     assert!(paced.versions.is_empty());
     assert_eq!(talk.status(), Status::Unknown, "it has no place among those that are updated");
     assert_eq!(talk.omaha.with(|fleet| fleet.pings), 1);

@@ -120,6 +120,6 @@ async fn a_mirror_that_has_stood_still_does_not_hide_a_good_one() {
     bring(&state, &channel(&[&lab.server]), &MANNERS, &node).await.unwrap();
     let both = bring(&state, &channel(&[&old, &lab.server]), &MANNERS, &node).await.unwrap();
     assert_eq!(both.report.target, Some(new));
-    let said = bring(&state, &channel(&[&old]), &MANNERS, &node).await.unwrap_err();
+    let said = bring(&state, &channel(&[&old]), &MANNERS, &node).await.unwrap_err().to_string();
     assert!(said.contains("it is older than what was seen before"), "{said}");
 }

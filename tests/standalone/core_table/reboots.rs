@@ -12,7 +12,7 @@ use lockkeeper_core::{
         state::{Cause, Job, Phase, State, SupplyTask, Task},
         step::step,
     },
-    packages::unfinished::Unfinished,
+    packages::unfinished::{BrokenPackages, Unfinished},
     workloads::health::Evidence,
 };
 use support::builders::{
@@ -26,7 +26,7 @@ fn probed(blockers: Vec<Blocker>) -> Outcome {
 /// The phase after a look for blockers that has seen this, and the word that explains it.
 fn looked(state: &State, job: Job, seen: &Unfinished) -> (String, String) {
     let probing = running(state.clone(), Phase::Probing { job });
-    let outcome = probed(seen.blockers(false).to_vec());
+    let outcome = probed(seen.blockers(BrokenPackages::Block).to_vec());
     let after = step(&probing, &policy("web-1"), now(NIGHT, 1000), done(EffectId(7), outcome));
     let verdict = explain(&after.state, &policy("web-1"), now(NIGHT, 1000)).verdict;
     (after.state.phase.word().to_owned(), verdict.code)

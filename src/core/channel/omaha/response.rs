@@ -47,6 +47,73 @@ pub enum Offer {
     Underway,
 }
 
+/// Why a server's response cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ResponseError {
+    /// It is not UTF-8.
+    #[error("the answer is no text")]
+    NotText,
+    /// The XML parser's message, made safe to print.
+    #[error("the answer is no XML: {0}")]
+    NotXml(String),
+    /// It has a document type, which could define entities.
+    #[error("the answer has a document type")]
+    DocumentType,
+    /// It has more than one root element.
+    #[error("the answer is more than one")]
+    SecondRoot,
+    /// Its elements are nested too deeply.
+    #[error("the answer is too deep")]
+    TooDeep,
+    /// An element is not closed.
+    #[error("the answer breaks off")]
+    Truncated,
+    /// The root element has another name.
+    #[error("the answer is no response of Omaha")]
+    NotOmaha,
+    /// It uses another version of the protocol.
+    #[error("the answer is of protocol {}", shown(.0))]
+    Protocol(String),
+    /// It names only other applications.
+    #[error("the answer is about the application {}", shown(.0))]
+    OtherApplication(String),
+    /// It has no `app` element.
+    #[error("the answer is about no application")]
+    NoApplication,
+    /// It has two `app` elements with our id.
+    #[error("the answer has the application twice")]
+    DuplicateApplication,
+    /// It has two `updatecheck` elements.
+    #[error("the answer speaks of updates twice")]
+    DuplicateCheck,
+    /// The server reports an error that we can explain.
+    #[error("{meaning} ({status})")]
+    KnownFault {
+        /// The application's status.
+        status: String,
+        /// Its explanation.
+        meaning: &'static str,
+    },
+    /// The application has an unknown status.
+    #[error("it says {} of the application", shown(.0))]
+    ApplicationStatus(String),
+    /// It has no `updatecheck` element.
+    #[error("it says nothing of updates")]
+    NoCheck,
+    /// The update check has an unknown status.
+    #[error("it says {} of updates", shown(.0))]
+    CheckStatus(String),
+    /// The offered version is malformed.
+    #[error("it offers {}, which is no version", shown(.0))]
+    InvalidVersion(String),
+    /// The offer has no manifest.
+    #[error("it offers an update and does not say which")]
+    NoVersion,
+    /// The offer has several manifests.
+    #[error("it offers more than one update at once")]
+    SeveralVersions,
+}
+
 /// What Nebraska says of an application when it holds a node back, and what that means.
 const HELD: [(&str, &str); 4] = [
     ("error-maxUpdatesPerPeriodLimitReached", "enough nodes were let go in this period"),
@@ -81,14 +148,13 @@ impl Response {
     ///
     /// # Errors
     /// When it is no answer of this protocol, or is about something else.
-    pub fn parse(text: &[u8], app: &str) -> Result<Self, String> {
-        let text = std::str::from_utf8(text).map_err(|_| "the answer is no text".to_owned())?;
-        let bad = |error: &dyn std::fmt::Display| format!("the answer is no XML: {}", plain(error));
+    pub fn parse(text: &[u8], app: &str) -> Result<Self, ResponseError> {
+        let text = std::str::from_utf8(text).map_err(|_| ResponseError::NotText)?;
         let mut reader = Reader::from_str(text);
         let mut path: Vec<String> = Vec::new();
         let (mut began, mut found) = (false, Found::default());
         loop {
-            let part = reader.read_event().map_err(|error| bad(&error))?;
+            let part = reader.read_event().map_err(|error| not_xml(&error))?;
             let (element, stays) = match &part {
                 Part::Start(element) => (element, true),
                 Part::Empty(element) => (element, false),
@@ -96,15 +162,15 @@ impl Response {
                     path.pop();
                     continue;
                 }
-                Part::DocType(_) => return Err("the answer has a document type".to_owned()),
+                Part::DocType(_) => return Err(ResponseError::DocumentType),
                 Part::Eof => break,
                 _ => continue,
             };
             if path.is_empty() && began {
-                return Err("the answer is more than one".to_owned());
+                return Err(ResponseError::SecondRoot);
             }
             if path.len() == DEEPEST {
-                return Err("the answer is too deep".to_owned());
+                return Err(ResponseError::TooDeep);
             }
             began = true;
             path.push(element.name().as_ref().to_owned());
@@ -114,14 +180,12 @@ impl Response {
             }
         }
         if !path.is_empty() {
-            return Err("the answer breaks off".to_owned());
+            return Err(ResponseError::Truncated);
         }
         match found {
             Found { ours: Some(ours), .. } => Ok(ours),
-            Found { other: Some(other), .. } => {
-                Err(format!("the answer is about the application {}", shown(&other)))
-            }
-            Found { .. } => Err("the answer is about no application".to_owned()),
+            Found { other: Some(other), .. } => Err(ResponseError::OtherApplication(other)),
+            Found { .. } => Err(ResponseError::NoApplication),
         }
     }
 
@@ -129,7 +193,7 @@ impl Response {
     ///
     /// # Errors
     /// When it does not say so: what it says instead.
-    pub fn offer(&self) -> Result<Offer, String> {
+    pub fn offer(&self) -> Result<Offer, ResponseError> {
         let means = |words: &[(&str, &'static str)]| {
             words.iter().find(|(word, _)| *word == self.status).map(|(_, text)| *text)
         };
@@ -140,20 +204,20 @@ impl Response {
             return Ok(Offer::Nothing(Some(why)));
         }
         if let Some(why) = means(&FAULTS) {
-            return Err(format!("{why} ({})", self.status));
+            return Err(ResponseError::KnownFault { status: self.status.clone(), meaning: why });
         }
         if self.status != "ok" {
-            return Err(format!("it says {} of the application", shown(&self.status)));
+            return Err(ResponseError::ApplicationStatus(self.status.clone()));
         }
-        let check = self.check.as_ref().ok_or("it says nothing of updates")?;
+        let check = self.check.as_ref().ok_or(ResponseError::NoCheck)?;
         match (check.status.as_str(), check.versions.as_slice()) {
             ("noupdate", _) => Ok(Offer::Nothing(None)),
             ("ok", [version]) => Version::parse(version)
                 .map(Offer::Release)
-                .map_err(|_| format!("it offers {}, which is no version", shown(version))),
-            ("ok", []) => Err("it offers an update and does not say which".to_owned()),
-            ("ok", _) => Err("it offers more than one update at once".to_owned()),
-            (status, _) => Err(format!("it says {} of updates", shown(status))),
+                .map_err(|_| ResponseError::InvalidVersion(version.clone())),
+            ("ok", []) => Err(ResponseError::NoVersion),
+            ("ok", _) => Err(ResponseError::SeveralVersions),
+            (status, _) => Err(ResponseError::CheckStatus(status.to_owned())),
         }
     }
 }
@@ -175,24 +239,24 @@ impl Found {
         path: &[String],
         element: &BytesStart<'_>,
         app: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ResponseError> {
         let path: Vec<&str> = path.iter().map(String::as_str).collect();
         let value = |name: &str| value(element, name);
         match path.as_slice() {
             ["response"] => {
                 let protocol = value("protocol")?;
                 if protocol != PROTOCOL {
-                    return Err(format!("the answer is of protocol {}", shown(&protocol)));
+                    return Err(ResponseError::Protocol(protocol));
                 }
             }
-            [_] => return Err("the answer is no response of Omaha".to_owned()),
+            [_] => return Err(ResponseError::NotOmaha),
             ["response", "app"] => {
                 let id = value("appid")?;
                 self.inside = bare(&id) == bare(app);
                 if !self.inside {
                     self.other = Some(id);
                 } else if self.ours.is_some() {
-                    return Err("the answer has the application twice".to_owned());
+                    return Err(ResponseError::DuplicateApplication);
                 } else {
                     self.ours = Some(Response { status: value("status")?, ..Response::default() });
                 }
@@ -212,11 +276,11 @@ impl Found {
 fn inside(
     ours: &mut Response,
     path: &[&str],
-    value: impl Fn(&str) -> Result<String, String>,
-) -> Result<(), String> {
+    value: impl Fn(&str) -> Result<String, ResponseError>,
+) -> Result<(), ResponseError> {
     match (path, &mut ours.check) {
         (["event"], _) if value("status")? == "ok" => ours.heard += 1,
-        (["updatecheck"], Some(_)) => return Err("the answer speaks of updates twice".to_owned()),
+        (["updatecheck"], Some(_)) => return Err(ResponseError::DuplicateCheck),
         (["updatecheck"], check) => {
             let (status, wait) = (value("status")?, value("PollInterval")?.parse().ok());
             *check = Some(Check { status, wait, versions: Vec::new() });
@@ -228,11 +292,10 @@ fn inside(
 }
 
 /// An attribute; empty where there is none. Nothing but XML's own five entities is known.
-fn value(element: &BytesStart<'_>, name: &str) -> Result<String, String> {
-    let bad = |error: &dyn std::fmt::Display| format!("the answer is no XML: {}", plain(error));
-    let found = element.try_get_attribute(name).map_err(|error| bad(&error))?;
+fn value(element: &BytesStart<'_>, name: &str) -> Result<String, ResponseError> {
+    let found = element.try_get_attribute(name).map_err(|error| not_xml(&error))?;
     let Some(found) = found else { return Ok(String::new()) };
-    let value = found.normalized_value(XmlVersion::Explicit1_0).map_err(|error| bad(&error))?;
+    let value = found.normalized_value(XmlVersion::Explicit1_0).map_err(|error| not_xml(&error))?;
     Ok(value.into_owned())
 }
 
@@ -251,8 +314,8 @@ fn shown(text: &str) -> String {
 }
 
 /// An error that may quote the server.
-fn plain(error: &dyn std::fmt::Display) -> String {
-    head(&error.to_string(), Replacement::Space, 200)
+fn not_xml(error: &dyn std::fmt::Display) -> ResponseError {
+    ResponseError::NotXml(head(&error.to_string(), Replacement::Space, 200))
 }
 
 #[cfg(test)]
@@ -270,7 +333,7 @@ mod tests {
         )
     }
 
-    fn offer(text: &str) -> Result<Offer, String> {
+    fn offer(text: &str) -> Result<Offer, ResponseError> {
         Response::parse(text.as_bytes(), APP)?.offer()
     }
 
@@ -337,7 +400,7 @@ mod tests {
             (&"<a>".repeat(40), "no response of Omaha"),
             (&format!("<response protocol=\"3.0\">{}", "<a>".repeat(40)), "too deep"),
         ] {
-            let said = offer(text).unwrap_err();
+            let said = offer(text).unwrap_err().to_string();
             assert!(said.contains(why), "{text}: {said}");
         }
     }

@@ -18,12 +18,10 @@ pub enum When {
 }
 
 impl When {
-    /// By the windows of a node. `acts`: it installs updates at all.
+    /// By the windows of a node; `None` if it installs no updates.
     #[must_use]
-    pub fn of(schedule: &Schedule, acts: bool, now: Timestamp) -> Self {
-        if !acts {
-            return Self::Later(None);
-        }
+    pub fn of(schedule: Option<&Schedule>, now: Timestamp) -> Self {
+        let Some(schedule) = schedule else { return Self::Later(None) };
         // Its place in a spread depends on what it is to install, which nobody knows yet.
         match schedule.at(now, 0.0) {
             Opening::Open { .. } => Self::Now,
@@ -57,8 +55,8 @@ mod tests {
         let freeze = Freeze { from, to, zone: TimeZone::UTC, reason: "holidays".into() };
         let schedule = Schedule { freezes: vec![freeze], ..Schedule::default() };
         let (frozen, free) = (at("2026-12-24T18:00:00Z"), at("2027-01-01T00:00:00Z"));
-        assert_eq!(When::of(&schedule, true, frozen), When::Later(Some(free)));
-        assert_eq!(When::of(&schedule, true, free), When::Now);
-        assert_eq!(When::of(&schedule, false, free), When::Later(None), "it installs nothing");
+        assert_eq!(When::of(Some(&schedule), frozen), When::Later(Some(free)));
+        assert_eq!(When::of(Some(&schedule), free), When::Now);
+        assert_eq!(When::of(None, free), When::Later(None), "it installs nothing");
     }
 }

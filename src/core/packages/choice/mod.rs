@@ -8,7 +8,7 @@ pub use self::{
     candidate::Candidate,
     code::Code,
     objection::{KeptBack, Objection},
-    origin::{Distribution, Origins, Pattern, Release},
+    origin::{Distribution, Origins, OriginsError, Pattern, Release},
 };
 use super::canary::Ripe;
 use crate::{channel::allowed::Allowed, glob::any_matches};
@@ -76,7 +76,7 @@ impl Rules {
     ///
     /// # Errors
     /// When it is not known which archives are those of this distribution.
-    pub fn of(origins: &Origins, distribution: Distribution) -> Result<Self, String> {
+    pub fn of(origins: &Origins, distribution: Distribution) -> Result<Self, OriginsError> {
         Ok(Self {
             patterns: origins.patterns(&distribution)?,
             security: Origins::Security.patterns(&distribution).ok().flatten().unwrap_or_default(),
@@ -138,13 +138,13 @@ impl Rules {
         }
         let package = format!("{}:{}", candidate.name, candidate.arch);
         let by_release = || {
-            let text = self.release.as_ref()?.objection(&package, candidate.version)?;
-            Some(Objection::new(Code::Release, text))
+            let why = self.release.as_ref()?.objection(&package, candidate.version)?;
+            Some(Objection::new(Code::Release, why.to_string()))
         };
         let by_canary = || {
             let (group, ripe) = self.canary.as_ref()?;
-            let text = ripe.objection(group, &package, candidate.version)?;
-            Some(Objection::new(Code::Canary, text))
+            let why = ripe.objection(group, &package, candidate.version)?;
+            Some(Objection::new(Code::Canary, why.to_string()))
         };
         self.origin_objection(candidate.releases).or_else(by_release).or_else(by_canary)
     }
@@ -152,8 +152,8 @@ impl Rules {
     /// Why the file of a version that nothing stands against may not be installed.
     #[must_use]
     pub fn digest_objection(&self, package: &str, sha256: Option<&str>) -> Option<Objection> {
-        let text = self.release.as_ref()?.file_objection(package, sha256)?;
-        Some(Objection::new(Code::Release, text))
+        let why = self.release.as_ref()?.file_objection(package, sha256)?;
+        Some(Objection::new(Code::Release, why.to_string()))
     }
 
     /// Whether packages may come from an archive.
@@ -345,7 +345,7 @@ mod tests {
     fn an_unknown_distribution_needs_patterns() {
         let mint = Distribution::parse("ID=linuxmint\nVERSION_CODENAME=wilma\n");
         for origins in [Origins::Distribution, Origins::Security] {
-            let error = Rules::of(&origins, mint.clone()).unwrap_err();
+            let error = Rules::of(&origins, mint.clone()).unwrap_err().to_string();
             assert!(error.contains("\"linuxmint\"") && error.contains("packages.origins"));
         }
         let patterns = Origins::Patterns(vec!["o=linuxmint,n=${codename}".into()]);
@@ -376,8 +376,9 @@ mod tests {
             assert_eq!(is(&Origins::Distribution), own, "{release:?}");
             assert_eq!(is(&Origins::Security), security, "{release:?}");
         }
-        let error =
-            Rules::of(&Origins::Distribution, Distribution::parse("ID=debian\n")).unwrap_err();
+        let error = Rules::of(&Origins::Distribution, Distribution::parse("ID=debian\n"))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("VERSION_CODENAME"), "{error}");
     }
 
@@ -443,7 +444,7 @@ mod tests {
             ("o=", "has no value"),
             ("o=${release}", "${release} is neither"),
         ] {
-            let error = Pattern::parse(text).unwrap_err();
+            let error = Pattern::parse(text).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
         }
     }

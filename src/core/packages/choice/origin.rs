@@ -85,23 +85,36 @@ impl Field {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern(Vec<(Field, String)>);
 
+/// Why a text is not a [`Pattern`].
+#[derive(Debug, thiserror::Error)]
+pub enum PatternError {
+    #[error("{0:?} has no \"=\"")]
+    NoEqualsSign(String),
+    #[error("{0:?} is none of o, l, a, n, c and site")]
+    UnknownField(String),
+    #[error("{0:?} has no value")]
+    NoValue(String),
+    #[error("{0} is neither ${{codename}} nor ${{distro_id}}")]
+    UnknownVariable(String),
+}
+
 impl Pattern {
     /// Reads one.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, PatternError> {
         let part = |part: &str| {
-            let (key, glob) = part.split_once('=').ok_or(format!("{part:?} has no \"=\""))?;
+            let (key, glob) =
+                part.split_once('=').ok_or_else(|| PatternError::NoEqualsSign(part.to_owned()))?;
             let field = Field::named(key.trim());
-            let field = field
-                .ok_or_else(|| format!("{:?} is none of o, l, a, n, c and site", key.trim()))?;
+            let field = field.ok_or_else(|| PatternError::UnknownField(key.trim().to_owned()))?;
             let glob = glob.trim();
             if glob.is_empty() {
-                return Err(format!("{part:?} has no value"));
+                return Err(PatternError::NoValue(part.to_owned()));
             }
             if let Some(unknown) = unknown_variable(glob) {
-                return Err(format!("{unknown} is neither ${{codename}} nor ${{distro_id}}"));
+                return Err(PatternError::UnknownVariable(unknown));
             }
             Ok((field, glob.to_owned()))
         };
@@ -267,6 +280,26 @@ pub enum Origins {
     Patterns(Vec<String>),
 }
 
+/// Why [`Origins`] cannot be resolved to patterns.
+#[derive(Debug, thiserror::Error)]
+pub enum OriginsError {
+    /// os-release does not name the release.
+    #[error(
+        "which release this is cannot be determined, since /etc/os-release has no VERSION_CODENAME: \
+         name its archives in packages.origins (docs/packages.md)"
+    )]
+    NoCodename,
+    /// We have no patterns for the distribution with this `ID`.
+    #[error(
+        "which archives are those of the distribution {0:?} is not known: name them in \
+         packages.origins (docs/packages.md)"
+    )]
+    UnknownDistribution(String),
+    /// A pattern is malformed.
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+}
+
 impl Origins {
     /// The word of those that have one.
     pub const WORDS: [(&'static str, Self); 3] =
@@ -286,7 +319,7 @@ impl Origins {
     pub(super) fn patterns(
         &self,
         distribution: &Distribution,
-    ) -> Result<Option<Vec<Pattern>>, String> {
+    ) -> Result<Option<Vec<Pattern>>, OriginsError> {
         let texts = self.texts(distribution)?;
         let patterns = texts.iter().flatten().map(|text| Pattern::parse(text));
         let patterns: Vec<Pattern> = patterns.collect::<Result<_, _>>()?;
@@ -297,7 +330,7 @@ impl Origins {
     ///
     /// # Errors
     /// When it is not known which archives are those of this distribution.
-    pub fn texts(&self, distribution: &Distribution) -> Result<Option<Vec<String>>, String> {
+    pub fn texts(&self, distribution: &Distribution) -> Result<Option<Vec<String>>, OriginsError> {
         let (release, security) = distribution.archives();
         let texts: Vec<String> = match self {
             Self::All => return Ok(None),
@@ -309,21 +342,12 @@ impl Origins {
                 each.collect::<Result<Vec<_>, _>>()?.concat()
             }
             Self::Distribution | Self::Security if distribution.codename.is_empty() => {
-                return Err(
-                    "which release this is cannot be determined, since /etc/os-release has no \
-                            VERSION_CODENAME: name its archives in packages.origins \
-                            (docs/packages.md)"
-                        .to_owned(),
-                );
+                return Err(OriginsError::NoCodename);
             }
             Self::Distribution if !release.is_empty() => [release, security].concat(),
             Self::Security if !security.is_empty() => security,
             Self::Distribution | Self::Security => {
-                return Err(format!(
-                    "which archives are those of the distribution {:?} is not known: name them in \
-                     packages.origins (docs/packages.md)",
-                    distribution.id
-                ));
+                return Err(OriginsError::UnknownDistribution(distribution.id.clone()));
             }
         };
         Ok(Some(texts))

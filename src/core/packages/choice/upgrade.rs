@@ -226,6 +226,25 @@ impl Look {
     }
 }
 
+/// Why an upgrade cannot be confirmed as done.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfirmError {
+    /// No upgrade to this release is under way.
+    #[error("no upgrade to {0} is known")]
+    Unknown(String),
+    /// Only the sources have changed.
+    #[error(
+        "this machine still is {from} (/etc/os-release): upgrade it to {to} first, or name {from} in \
+         the sources again"
+    )]
+    NotBegun {
+        /// The release that runs.
+        from: String,
+        /// The release that was to be confirmed.
+        to: String,
+    },
+}
+
 impl Memory {
     /// The upgrade that is under way.
     #[must_use]
@@ -242,29 +261,24 @@ impl Memory {
     /// Somebody says that the upgrade to a release is done; whether that is news.
     ///
     /// # Errors
-    /// A sentence, when there is none, or it has not even begun.
+    /// When there is none, or it has not even begun.
     pub fn confirm(
         &mut self,
         release: &str,
         by: &str,
         at: Timestamp,
         distribution: &Distribution,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, ConfirmError> {
         let Some(upgrade) = self.upgrade.as_ref().filter(|it| it.to.contains(release)) else {
             let known = self.releases.contains(release);
-            return if known {
-                Ok(false)
-            } else {
-                Err(format!("no upgrade to {release} is known"))
-            };
+            return if known { Ok(false) } else { Err(ConfirmError::Unknown(release.to_owned())) };
         };
         let codename = plain(&distribution.codename);
         if codename == upgrade.from {
-            let from = &upgrade.from;
-            return Err(format!(
-                "this machine still is {from} (/etc/os-release): upgrade it to {release} first, or \
-                 name {from} in the sources again"
-            ));
+            return Err(ConfirmError::NotBegun {
+                from: upgrade.from.clone(),
+                to: release.to_owned(),
+            });
         }
         self.releases.extend(upgrade.to.iter().cloned());
         codename.clone_into(&mut self.codename);

@@ -12,7 +12,7 @@ use lockkeeper_core::{
     container_images::{
         name::Tag,
         pull::short,
-        recreate::{Change, Journal, Pulled, Remade, Step, in_order},
+        recreate::{Change, CycleState, Journal, Pulled, Remade, Step, in_order},
     },
     glob::any_matches,
     workloads::record::Record,
@@ -151,7 +151,8 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
     } else {
         context.moving.try_lock()
     };
-    let Some(_turn) = turn else { return Ok(journal.failing(failed)) };
+    let cycle = if failed { CycleState::Failed } else { CycleState::Running };
+    let Some(_turn) = turn else { return Ok(journal.failing(cycle)) };
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     if !begun {
@@ -167,7 +168,7 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
             work.go_back(at, Some(why)).await?;
         }
     }
-    Ok(work.journal.failing(failed))
+    Ok(work.journal.failing(cycle))
 }
 
 /// The node is well: what was taken is what it has now.

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::packages::choice::{Code, KeptBack, Objection};
+use lockkeeper_core::packages::{
+    choice::{Code, KeptBack, Objection},
+    removal::RemovalObstacle,
+};
 use lockkeeper_host::layout::Layout;
 
 use crate::apt::{AptError, apt_get, hidden, simulation};
@@ -16,7 +19,7 @@ pub(crate) async fn say_more(
     layout: &Layout,
     kept: &mut [KeptBack],
     hiding: bool,
-    needed: &BTreeMap<String, &'static str>,
+    needed: &BTreeMap<String, RemovalObstacle>,
 ) -> Result<(), AptError> {
     let places: Vec<usize> =
         (0..kept.len()).filter(|place| kept[*place].why.code.is_about_others()).collect();
@@ -62,7 +65,7 @@ fn why(
     entry: &KeptBack,
     said: Said,
     others: &[KeptBack],
-    needed: &BTreeMap<String, &'static str>,
+    needed: &BTreeMap<String, RemovalObstacle>,
 ) -> Option<Objection> {
     let why_not = |name: &String| {
         let name = name.split(':').next().unwrap_or(name);
@@ -193,7 +196,7 @@ mod tests {
         );
         let needs = kept("a", Code::Needs, "x");
         assert_eq!(why(&needs, gone(), &[], &none), None);
-        let needed = BTreeMap::from([("b".to_owned(), "the system needs it")]);
+        let needed = BTreeMap::from([("b".to_owned(), RemovalObstacle::Essential)]);
         let found = why(&unmet, gone(), &[], &needed).unwrap();
         assert_eq!(found.code, Code::Removes);
         assert_eq!(found.text, "it would have b:i386 removed; of b, the system needs it");

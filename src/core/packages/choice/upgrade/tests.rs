@@ -133,7 +133,7 @@ fn an_upgrade_is_over_when_nothing_is_left_of_it_or_somebody_says_so() {
     let parse = Distribution::parse;
     let stable = look(None, BOOKWORM, DEBIAN_12, NEGLECTED);
     let mut begun = look(Some(stable.clone()), BOOKWORM, DEBIAN_13, HALF);
-    let refused = begun.confirm("trixie", "anna", at, &parse(BOOKWORM)).unwrap_err();
+    let refused = begun.confirm("trixie", "anna", at, &parse(BOOKWORM)).unwrap_err().to_string();
     assert!(refused.starts_with("this machine still is bookworm"), "{refused}");
     let text = begun.upgrade().unwrap().objection().text;
     assert!(text.starts_with("the sources name trixie and no longer bookworm"), "{text}");

@@ -1,0 +1,71 @@
+//! Why a channel cannot be downloaded, and why the server that paces updates cannot be used.
+
+use std::{io, path::PathBuf};
+
+use lockkeeper_channel::ChannelError;
+use lockkeeper_core::channel::{DocumentError, omaha::response::ResponseError};
+use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
+use lockkeeper_http::HttpError;
+use reqwest::StatusCode;
+use url::Url;
+
+/// Why a channel cannot be downloaded from its mirrors.
+#[derive(Debug, thiserror::Error)]
+pub enum DownloadError {
+    /// The channel has no mirror.
+    #[error("it has no address")]
+    NoMirror,
+    /// The HTTP client cannot be set up.
+    #[error(transparent)]
+    Client(#[from] HttpError),
+    /// No mirror has a valid channel. This is the error of the first attempt.
+    #[error(transparent)]
+    Channel(#[from] ChannelError),
+    /// The downloaded files cannot be stored in this directory.
+    #[error("{0}: {1}")]
+    Spool(PathBuf, #[source] io::Error),
+}
+
+/// Why an exchange with an Omaha or Cincinnati server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum PacerError {
+    /// The HTTP client cannot be set up.
+    #[error(transparent)]
+    Client(#[from] HttpError),
+    /// This server gave no usable response.
+    #[error("{0}: {1}")]
+    Server(Box<Url>, #[source] ServerProblem),
+    /// No id can be generated for the request.
+    #[error(transparent)]
+    Nonce(#[from] NodeError),
+    /// The boot id cannot be read.
+    #[error(transparent)]
+    BootId(#[from] BootIdError),
+    /// The directory of the state file cannot be created.
+    #[error("{0}: {1}")]
+    Directory(PathBuf, #[source] io::Error),
+    /// The server's offer cannot be stored.
+    #[error(transparent)]
+    State(#[from] StateFileError),
+}
+
+impl PacerError {
+    pub(crate) fn server(url: &Url, problem: impl Into<ServerProblem>) -> Self {
+        Self::Server(Box::new(url.clone()), problem.into())
+    }
+}
+
+/// What went wrong with one request.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerProblem {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("{0}")]
+    Status(StatusCode),
+    #[error(transparent)]
+    Graph(#[from] DocumentError),
+    #[error(transparent)]
+    Omaha(#[from] ResponseError),
+    #[error("it has not taken what it was told")]
+    EventIgnored,
+}
