@@ -14,7 +14,11 @@ use lockkeeper_config::{
     settings::{Services, Settings, Workloads},
 };
 use lockkeeper_core::{
-    digest::is_sha256, error::chain, images::Name, packages::plan::PlanId, reboot::stale::Mode,
+    digest::is_sha256,
+    error::chain,
+    images::{Name, Retry},
+    packages::plan::PlanId,
+    reboot::stale::Mode,
 };
 use lockkeeper_executor::{
     Context, Rules,
@@ -115,8 +119,8 @@ async fn slots(verb: &[&str]) -> anyhow::Result<()> {
     let follows = settings.channel.is_some();
     let slots = Slots::new(settings.slots);
     let (verb, again) = match verb {
-        [rest @ .., "--again"] => (rest, true),
-        all => (all, false),
+        [rest @ .., "--again"] => (rest, Retry::Allow),
+        all => (all, Retry::Refuse),
     };
     let name = |text: &str| Name::parse(text).with_context(|| format!("there is no slot {text}"));
     let said = match *verb {

@@ -1,11 +1,11 @@
 //! Starting the next kernel from the running one (`kexec(8)`), without firmware and boot loader.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, io, path::Path, time::Duration};
 
 use lockkeeper_host::{
     boot::{self, is_container},
     layout::Layout,
-    trust,
+    trust::{self, Untrusted},
 };
 use lockkeeper_systemd::{
     oneshot::OneshotError,
@@ -15,7 +15,7 @@ use zbus::Connection;
 
 use super::{
     boot_files,
-    boot_loader::{self, LOADER_TYPE, Start},
+    boot_loader::{self, FirmwareRequest, LOADER_TYPE, Start},
 };
 
 /// Starts kernels.
@@ -40,8 +40,8 @@ pub enum KexecError {
     #[error(transparent)]
     Run(#[from] OneshotError),
     /// The program is not there, or not root's alone.
-    #[error("{0}")]
-    Program(String),
+    #[error(transparent)]
+    Program(#[from] Untrusted),
     /// It said no.
     #[error("kexec {0}")]
     Failed(String),
@@ -50,53 +50,83 @@ pub enum KexecError {
     Nothing,
 }
 
+/// Why this machine cannot reboot by kexec.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Obstacle {
+    #[error("a slot runs, whose kernel is not in its /boot")]
+    InSlot,
+    #[error("a kernel is loaded already")]
+    Loaded,
+    #[error("a container has no kernel of its own")]
+    Container,
+    #[error("kexec-tools is not installed")]
+    NotInstalled,
+    #[error(transparent)]
+    Untrusted(Untrusted),
+    #[error("the kernel does not tell what has started it")]
+    UnknownLoader,
+    #[error("kexec is switched off (kernel.kexec_load_disabled)")]
+    Disabled,
+    #[error("the running kernel has no kexec")]
+    Unsupported,
+    #[error("Xen lies below the kernel")]
+    Xen,
+    #[error(transparent)]
+    Firmware(FirmwareRequest),
+    #[error("{file} was changed since the kernel was started")]
+    LoaderChanged { file: String },
+    #[error("/{place} cannot be looked at: {source}")]
+    Unreadable { place: &'static str, source: io::Error },
+}
+
 /// What of the machine is against kexec.
 #[must_use]
-pub fn obstacle(layout: &Layout) -> Option<String> {
+pub fn obstacle(layout: &Layout) -> Option<Obstacle> {
     if layout.at("run/lockkeeper-slots/entered").exists() {
-        return Some("a slot runs, whose kernel is not in its /boot".to_owned());
+        return Some(Obstacle::InSlot);
     }
     missing(layout)
-        .or_else(|| is_loaded(layout.root()).then(|| "a kernel is loaded already".to_owned()))
-        .or_else(|| boot_loader::asked_of_firmware(layout))
+        .or_else(|| is_loaded(layout.root()).then_some(Obstacle::Loaded))
+        .or_else(|| boot_loader::asked_of_firmware(layout).map(Obstacle::Firmware))
         .or_else(|| changed(layout))
 }
 
 /// What the machine has not that kexec takes.
 #[must_use]
-pub fn missing(layout: &Layout) -> Option<String> {
+pub fn missing(layout: &Layout) -> Option<Obstacle> {
     let read = |path: &str| fs::read_to_string(layout.at(path)).ok();
     let number = |path: &str| read(path).and_then(|text| text.trim().parse::<u32>().ok());
     if is_container(layout) {
-        return Some("a container has no kernel of its own".to_owned());
+        return Some(Obstacle::Container);
     }
     if !layout.at(PROGRAM).exists() {
-        return Some("kexec-tools is not installed".to_owned());
+        return Some(Obstacle::NotInstalled);
     }
     if let Err(why) = trust::trusted(layout.root(), Path::new(PROGRAM)) {
-        return Some(why.to_string());
+        return Some(Obstacle::Untrusted(why));
     }
     match (number(SWITCH), number(LOADED), number(LOADER_TYPE)) {
         (Some(0), Some(_), Some(_)) => {}
         (Some(0), Some(_), None) => {
-            return Some("the kernel does not tell what has started it".to_owned());
+            return Some(Obstacle::UnknownLoader);
         }
         (Some(_), Some(_), _) => {
-            return Some("kexec is switched off (kernel.kexec_load_disabled)".to_owned());
+            return Some(Obstacle::Disabled);
         }
-        _ => return Some("the running kernel has no kexec".to_owned()),
+        _ => return Some(Obstacle::Unsupported),
     }
     let is_xen = read("sys/hypervisor/type").is_some_and(|kind| kind.trim() == "xen");
-    is_xen.then(|| "Xen lies below the kernel".to_owned())
+    is_xen.then_some(Obstacle::Xen)
 }
 
 /// Only firmware and boot loader make use of what is new there.
-fn changed(layout: &Layout) -> Option<String> {
+fn changed(layout: &Layout) -> Option<Obstacle> {
     let look = |place| boot_files::loader_changed_since(&layout.at(place), boot::kernel_started()?);
     ["boot", "efi"].into_iter().find_map(|place| match look(place) {
         Ok(None) => None,
-        Ok(Some(file)) => Some(format!("{file} was changed since the kernel was started")),
-        Err(error) => Some(format!("/{place} cannot be looked at: {error}")),
+        Ok(Some(file)) => Some(Obstacle::LoaderChanged { file }),
+        Err(source) => Some(Obstacle::Unreadable { place, source }),
     })
 }
 
@@ -153,7 +183,7 @@ async fn run(bus: &Connection, layout: &Layout, arguments: &[&str]) -> Result<()
     let order = Order {
         unit: UNIT,
         description: "lockkeeper: the next kernel",
-        program: &program.map_err(|why| KexecError::Program(why.to_string()))?,
+        program: &program?,
         arguments,
         environment: &[],
         input: &[],
@@ -188,7 +218,7 @@ mod tests {
     fn each_obstacle_has_words() {
         let (_dir, layout) = system();
         let words = |part: &str| {
-            let said = obstacle(&layout);
+            let said = obstacle(&layout).map(|why| why.to_string());
             assert!(said.as_ref().is_some_and(|said| said.contains(part)), "{part}: {said:?}");
         };
         words("not installed");
@@ -201,7 +231,7 @@ mod tests {
         write(&layout, SWITCH, "0\n");
         words("loaded already");
         write(&layout, LOADED, "0\n");
-        assert_eq!(obstacle(&layout), None);
+        assert!(obstacle(&layout).is_none());
         write(&layout, "run/lockkeeper-slots/entered", "a\n");
         words("a slot runs");
         fs::remove_file(layout.at("run/lockkeeper-slots/entered")).unwrap();

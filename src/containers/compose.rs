@@ -7,9 +7,12 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::{container_images::recreate::Service, error::chain};
-use lockkeeper_host::trust::{trusted, trusted_file};
-use lockkeeper_systemd::scripts::{self, Order};
+use lockkeeper_core::container_images::recreate::Service;
+use lockkeeper_host::trust::{Untrusted, trusted, trusted_file};
+use lockkeeper_systemd::{
+    oneshot::OneshotError,
+    scripts::{self, Order},
+};
 use zbus::Connection;
 
 use super::{Client, error::ContainerError};
@@ -29,6 +32,30 @@ const DOCKER: &str = "/usr/bin/docker";
 const READING: Duration = Duration::from_secs(60);
 /// How long it may take to stop a container and to start another one.
 const MAKING: Duration = Duration::from_secs(300);
+
+/// Why Compose cannot recreate a service.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ComposeError {
+    #[error("there is no Compose here")]
+    NotInstalled,
+    #[error("its project or service has an unusual name")]
+    BadName,
+    #[error("its files are not in {}", .0.display())]
+    Elsewhere(PathBuf),
+    #[error("{} cannot be read or refers to other files, and who may write those is not looked at", .0.display())]
+    Includes(PathBuf),
+    #[error(transparent)]
+    Untrusted(#[from] Untrusted),
+    #[error(transparent)]
+    Run(#[from] OneshotError),
+    #[error("Compose {0}")]
+    Failed(String),
+    #[error("Compose does not say what it would be made by")]
+    NoHash,
+    #[error("its files, or their variables, are not those it was made by")]
+    Changed,
+}
 
 /// The Compose that is there.
 enum Program {
@@ -73,20 +100,20 @@ pub async fn would_be_the_same(
     bus: &Connection,
     client: &Client,
     of: &Service,
-) -> Result<(), String> {
+) -> Result<(), ComposeError> {
     let said = run(bus, client, of, &["config", "--hash", &of.service], READING).await?;
     let hash =
         said.lines().find_map(|line| line.trim().strip_prefix(&*of.service)?.strip_prefix(' '));
     match hash {
         Some(hash) if hash.trim() == of.hash => Ok(()),
-        Some(_) => Err("its files, or their variables, are not those it was made by".to_owned()),
-        None => Err("Compose does not say what it would be made by".to_owned()),
+        Some(_) => Err(ComposeError::Changed),
+        None => Err(ComposeError::NoHash),
     }
 }
 
 /// Has the containers of a service recreated, where they would be others now; nothing else of the project
 /// is touched, and nothing is pulled or built.
-pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), String> {
+pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), ComposeError> {
     let scale = format!("{}={}", of.service, of.scale);
     let mut words = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
     // The first Compose never pulls what is here, and does not know the option.
@@ -105,7 +132,7 @@ async fn run(
     of: &Service,
     words: &[&str],
     limit: Duration,
-) -> Result<String, String> {
+) -> Result<String, ComposeError> {
     check(Path::new("/"), of)?;
     let (program, plugin) = match program()? {
         Program::Plugin(program) => (program, true),
@@ -128,37 +155,34 @@ async fn run(
         input: &[],
         limit,
     };
-    let ended = scripts::run(bus, &order).await.map_err(|error| chain(&error))?;
+    let ended = scripts::run(bus, &order).await?;
     match ended.complaint() {
         None => Ok(ended.said),
-        Some(complaint) => Err(format!("Compose {complaint}")),
+        Some(complaint) => Err(ComposeError::Failed(complaint)),
     }
 }
 
 /// Whether what Compose would read first is root's alone: its files, and the variables beside them.
-fn check(root: &Path, of: &Service) -> Result<(), String> {
+fn check(root: &Path, of: &Service) -> Result<(), ComposeError> {
     let plain = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
     };
     if !plain(&of.project) || !plain(&of.service) {
-        return Err("its project or service has an unusual name".to_owned());
+        return Err(ComposeError::BadName);
     }
     // Then each folder on the way to it is looked at with the files.
     if !of.files.iter().any(|file| file.parent() == Some(&of.directory)) {
-        return Err(format!("its files are not in {}", of.directory.display()));
+        return Err(ComposeError::Elsewhere(of.directory.clone()));
     }
     let variables = of.directory.join(".env");
     // Also a link that leads nowhere.
     let variables = variables.symlink_metadata().is_ok().then_some(&variables);
     for file in of.files.iter().chain(variables) {
-        trusted_file(root, file).map_err(|why| why.to_string())?;
+        trusted_file(root, file)?;
     }
     match of.files.iter().find(|file| !fs::read_to_string(file).is_ok_and(|text| is_whole(&text))) {
-        Some(file) => Err(format!(
-            "{} cannot be read or refers to other files, and who may write those is not looked at",
-            file.display()
-        )),
+        Some(file) => Err(ComposeError::Includes(file.clone())),
         None => Ok(()),
     }
 }
@@ -179,18 +203,16 @@ fn is_whole(text: &str) -> bool {
     !has("include") && !extends_others
 }
 
-fn program() -> Result<Program, String> {
+fn program() -> Result<Program, ComposeError> {
     let root = Path::new("/");
     let found = |paths: &'static [&str]| paths.iter().map(Path::new).find(|path| path.exists());
     if let Some(plugin) = found(&PLUGINS) {
-        trusted(root, plugin).map_err(|why| why.to_string())?;
-        return trusted(root, Path::new(DOCKER))
-            .map(Program::Plugin)
-            .map_err(|why| why.to_string());
+        trusted(root, plugin)?;
+        return Ok(Program::Plugin(trusted(root, Path::new(DOCKER))?));
     }
     match found(&ALONE) {
-        Some(alone) => trusted(root, alone).map(Program::Alone).map_err(|why| why.to_string()),
-        None => Err("there is no Compose here".to_owned()),
+        Some(alone) => Ok(Program::Alone(trusted(root, alone)?)),
+        None => Err(ComposeError::NotInstalled),
     }
 }
 
@@ -239,7 +261,7 @@ mod tests {
     #[test]
     fn files_of_others_and_odd_names_are_refused() {
         let service = of_labels(&labels("docker-compose.yml"), 1).unwrap();
-        let refused = |of: Service| check(Path::new("/"), &of).unwrap_err();
+        let refused = |of: Service| check(Path::new("/"), &of).unwrap_err().to_string();
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("docker-compose.yml");
         fs::write(&file, "").unwrap();

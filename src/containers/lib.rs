@@ -1,5 +1,5 @@
-//! Container engines: which are there, and a client for each. A user's own are found by the same names, in
-//! the user's own service manager and runtime directory.
+//! Docker and Podman, over their local sockets: finds the engines of the system or of a user, lists and controls
+//! containers and images, and recreates services with [`compose`].
 //!
 //! An engine that is not installed is simply not there. One that is installed and at work but does
 //! not answer is an error: what runs in it is not known.

@@ -32,7 +32,7 @@ use lockkeeper_images::{
     image_plan::{self, ImagePlan},
     storage::is_on_trial,
 };
-use lockkeeper_packages::{plans::Way, progress, running_script, snapshot};
+use lockkeeper_packages::{Expected, plans::Way, progress, running_script, snapshot};
 use tokio::time::timeout;
 
 use super::{
@@ -190,7 +190,9 @@ impl ExecutorMethods for Admitted {
     async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
         json(&match maybe_plan_id(plan)? {
             Some(plan) => apply::objection(&self.context, &plan).await?,
-            None => done(image_plan::against_reboot(&self.context.layout))?,
+            None => {
+                done(image_plan::against_reboot(&self.context.layout))?.map(|why| why.to_string())
+            }
         })
     }
 
@@ -340,10 +342,12 @@ impl ExecutorMethods for Admitted {
             if !or_undone && !missing.is_empty() {
                 ties = self.ties.lock().await.ties(&self.context, &plan, &missing).await;
             }
+            let expected =
+                if or_undone { Expected::InstalledOrUndone } else { Expected::Installed };
             failing.extend(match packages(ImagePlan::of(&self.context.layout, &plan))? {
-                Some(image) => done(image.problems(or_undone))?,
+                Some(image) => done(image.problems(expected))?,
                 None => {
-                    packages(apply::verify_installed(&self.context.layout, &plan, or_undone).await)?
+                    packages(apply::verify_installed(&self.context.layout, &plan, expected).await)?
                 }
             });
         }

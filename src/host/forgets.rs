@@ -16,16 +16,22 @@ const IN_MEMORY: [&str; 3] = ["tmpfs", "ramfs", "rootfs"];
 /// place out of sight again.
 const UNSEEN: [&str; 2] = ["/run/systemd/overlay-sysroot", "/tmp/nspawn-volatile-"];
 
-/// The sentence about it. What cannot be determined is no such machine.
+/// A directory that packages change is kept in memory.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{path} is kept in memory, so whatever is installed is gone after the next boot: lockkeeper installs nothing \
+     here and makes no reboot by itself; update what this machine starts from"
+)]
+pub struct Volatile {
+    path: &'static str,
+}
+
+/// The first such directory. One whose mount cannot be determined counts as persistent.
 #[must_use]
-pub fn sentence(layout: &Layout) -> Option<String> {
+pub fn volatile(layout: &Layout) -> Option<Volatile> {
     let held = |path: &Path| mounts::holding(layout, path).ok();
     let forgotten = |path: &&str| held(Path::new(path)).is_some_and(|mount| forgets(&mount, &held));
-    let path = CHANGED.into_iter().find(forgotten)?;
-    Some(format!(
-        "{path} is kept in memory, so whatever is installed is gone after the next boot: lockkeeper installs nothing \
-         here and makes no reboot by itself; update what this machine starts from"
-    ))
+    CHANGED.into_iter().find(forgotten).map(|path| Volatile { path })
 }
 
 fn forgets(mount: &Mount, held: &dyn Fn(&Path) -> Option<Mount>) -> bool {
@@ -50,7 +56,7 @@ mod tests {
     fn a_root_in_memory_forgets_and_one_on_a_disk_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
-        assert_eq!(sentence(&layout), None, "nobody knows");
+        assert!(volatile(&layout).is_none(), "nobody knows");
         let overlay = |upper: &str| {
             format!(
                 "30 1 0:39 / / rw - overlay overlay rw,lowerdir=/l,upperdir={upper}/upper,workdir=/w"
@@ -74,7 +80,7 @@ mod tests {
         fs::create_dir_all(dir.path().join("proc/self")).unwrap();
         for (mounts, expected) in table {
             fs::write(dir.path().join("proc/self/mountinfo"), mounts.join("\n") + "\n").unwrap();
-            let found = sentence(&layout);
+            let found = volatile(&layout).map(|why| why.to_string());
             let found = found.as_deref().and_then(|text| text.split(' ').next());
             assert_eq!(found, expected, "{mounts:?}");
         }

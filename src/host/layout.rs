@@ -7,14 +7,18 @@ use lockkeeper_core::packages::plan::PlanId;
 /// Where the executor keeps its files. systemd makes that folder, and takes no link for one.
 pub const EXECUTOR_STATE: &str = "/var/lib/lockkeeper-executor";
 
-/// What is wrong with the executor's folder, when it was moved to another disk by a link.
+/// The executor's directory was moved to another disk by a link.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{EXECUTOR_STATE} is a link, with which systemd does not start the executor: a bind mount does what the link \
+     is for (rebootctl doctor has the commands)"
+)]
+pub struct StateIsLink;
+
+/// Checks whether [`EXECUTOR_STATE`] is a link.
 #[must_use]
-pub fn is_link() -> Option<String> {
-    let text = format!(
-        "{EXECUTOR_STATE} is a link, with which systemd does not start the executor: a bind mount does what the link \
-         is for (rebootctl doctor has the commands)"
-    );
-    Path::new(EXECUTOR_STATE).is_symlink().then_some(text)
+pub fn is_link() -> Option<StateIsLink> {
+    Path::new(EXECUTOR_STATE).is_symlink().then_some(StateIsLink)
 }
 
 /// The system looked after, and where we keep lists and plans.

@@ -149,7 +149,7 @@ async fn read(
         )
     })?;
     match request.client_params.mistake() {
-        Some(mistake) => Err(bad("invalid_client_params", mistake)),
+        Some(mistake) => Err(bad("invalid_client_params", mistake.to_string())),
         None => Ok((Client { params: request.client_params.clone(), nonce, name }, request)),
     }
 }

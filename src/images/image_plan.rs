@@ -14,7 +14,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::{
-    PackageError,
+    Expected, PackageError,
     plans::{self, Outcome, Way},
 };
 use lockkeeper_systemd::{
@@ -25,7 +25,7 @@ use lockkeeper_systemd::{
 };
 use zbus::Connection;
 
-use crate::slots::{Held, SlotError, Slots};
+use crate::slots::{Held, Refusal, SlotError, Slots};
 
 /// Whoever changes slots for the cycle meets this unit.
 const UNIT: &str = "lockkeeper-slots.service";
@@ -139,9 +139,9 @@ pub fn offered(layout: &Layout) -> Result<Option<Plan>, SlotError> {
 ///
 /// # Errors
 /// When the slots cannot be looked at.
-pub fn against_packages(layout: &Layout) -> Result<Option<String>, SlotError> {
-    let found = Slots::to_look_at(layout).against_packages()?;
-    Ok(found.map(|what| format!("{what}, so packages are left as they are (rebootctl slots)")))
+pub fn against_packages(layout: &Layout) -> Result<Option<Refusal>, SlotError> {
+    let found = Slots::to_look_at(layout).on_trial()?;
+    Ok(found.map(|(slot, state)| Refusal::PackagesDuringTrial { slot, state }))
 }
 
 /// What of slots is against a reboot that is not for one: what is tried by hand is for whoever tries it to
@@ -149,10 +149,10 @@ pub fn against_packages(layout: &Layout) -> Result<Option<String>, SlotError> {
 ///
 /// # Errors
 /// When the slots cannot be looked at.
-pub fn against_reboot(layout: &Layout) -> Result<Option<String>, SlotError> {
-    let found = Slots::to_look_at(layout).against_packages()?;
+pub fn against_reboot(layout: &Layout) -> Result<Option<Refusal>, SlotError> {
+    let found = Slots::to_look_at(layout).on_trial()?;
     let found = found.filter(|_| !matches!(evidence(layout), Evidence::Yes { .. }));
-    Ok(found.map(|what| format!("{what}: an image is tried (rebootctl slots)")))
+    Ok(found.map(|(slot, state)| Refusal::RebootDuringTrial { slot, state }))
 }
 
 /// Does a system that was given up still run?
@@ -230,7 +230,7 @@ impl<'a> ImagePlan<'a> {
     ///
     /// # Errors
     /// When the slots, or the plan's files, cannot be read.
-    pub fn against(&self) -> Result<Option<String>, ImageError> {
+    pub fn against(&self) -> Result<Option<Refusal>, ImageError> {
         let layout = self.layout;
         if plans::is_under_way(layout, self.id)? {
             return Ok(None);
@@ -238,21 +238,15 @@ impl<'a> ImagePlan<'a> {
         if plans::result(layout, self.id, Way::There)?.is_some()
             || plans::is_gone_back_from(layout, self.id)?
         {
-            let id = self.id.short();
-            return Ok(Some(format!(
-                "plan {id} was tried already; to try it again, stage it again"
-            )));
+            return Ok(Some(Refusal::AlreadyTried(self.id.clone())));
         }
         if plans::source(layout, self.id)?.is_none()
             && !Slots::to_look_at(layout).is_offered(&self.image.sha256)?
         {
-            let why = "nobody leaves it to the update cycle any more (rebootctl slots offer)";
-            return Ok(Some(why.to_owned()));
+            return Ok(Some(Refusal::NotOffered));
         }
         if kexec::takes_all_reboots(layout) {
-            let why = "kexec-tools makes each reboot one without the boot loader, which knows the slots \
-                       (LOAD_KEXEC in /etc/default/kexec)";
-            return Ok(Some(why.to_owned()));
+            return Ok(Some(Refusal::KexecTakesReboots));
         }
         Ok(Slots::to_look_at(layout).against(&self.image.sha256)?)
     }
@@ -270,7 +264,7 @@ impl<'a> ImagePlan<'a> {
         plans::forget_result(layout, self.id, Way::Back)?;
         match self.against()? {
             None => Ok(plans::prune_systems(layout, self.id)?),
-            Some(why) => Err(SlotError::refused(why).into()),
+            Some(why) => Err(SlotError::Refused(why).into()),
         }
     }
 
@@ -351,12 +345,11 @@ impl<'a> ImagePlan<'a> {
         Ok(Some(ApplyReport::Failed { reason, alone: false }))
     }
 
-    /// What is wrong with the machine, as far as it is to run the image. `or_undone`: it may as well run what was
-    /// there before.
+    /// What is wrong with the machine, as far as it is to run the image.
     ///
     /// # Errors
     /// When that cannot be determined.
-    pub fn problems(&self, or_undone: bool) -> Result<Vec<String>, ImageError> {
+    pub fn problems(&self, expected: Expected) -> Result<Vec<String>, ImageError> {
         let runs = self.runs()?;
         let left = plans::is_gone_back_from(self.layout, self.id)?;
         let version = &self.image.version;
@@ -364,7 +357,9 @@ impl<'a> ImagePlan<'a> {
             (true, true) => vec![format!(
                 "image {version} was given up and still runs: the machine has to reboot"
             )],
-            (false, false) if !or_undone => vec![format!("image {version} does not run")],
+            (false, false) if expected == Expected::Installed => {
+                vec![format!("image {version} does not run")]
+            }
             _ => Vec::new(),
         })
     }
@@ -434,6 +429,8 @@ fn why_left(held: Option<Held>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::images::Retry;
+
     use super::*;
     use crate::slots::lab;
 
@@ -470,13 +467,13 @@ mod tests {
         lab.slots().try_image(&plan.image.sha256, Duration::ZERO).unwrap();
         lab.boots(Some(Name::A));
         assert_eq!(reason(plan.judge().unwrap().unwrap()), "applied");
-        assert!(plan.problems(false).unwrap().is_empty());
+        assert!(plan.problems(Expected::Installed).unwrap().is_empty());
         lab.boots(None);
         let why = "failed: image 7 was left: it was started";
         assert!(reason(plan.judge().unwrap().unwrap()).starts_with(why), "{:?}", plan.judge());
-        assert_eq!(plan.problems(false).unwrap(), ["image 7 does not run"]);
-        assert!(plan.problems(true).unwrap().is_empty());
-        assert!(plan.against().unwrap().unwrap().contains("tried already"));
+        assert_eq!(plan.problems(Expected::Installed).unwrap(), ["image 7 does not run"]);
+        assert!(plan.problems(Expected::InstalledOrUndone).unwrap().is_empty());
+        assert!(plan.against().unwrap().unwrap().to_string().contains("tried already"));
         assert!(plans::system_under_way(lab.layout()).unwrap().is_none());
     }
 
@@ -489,15 +486,15 @@ mod tests {
         assert_eq!(evidence(lab.layout()), Evidence::No);
         plans::count_attempts(lab.layout(), &id, Way::Back, 1).unwrap();
         assert!(matches!(evidence(lab.layout()), Evidence::Yes { .. }));
-        assert!(plan.problems(true).unwrap()[0].contains("has to reboot"));
-        assert_eq!(against_reboot(lab.layout()).unwrap(), None, "it is the rollback");
+        assert!(plan.problems(Expected::InstalledOrUndone).unwrap()[0].contains("has to reboot"));
+        assert!(against_reboot(lab.layout()).unwrap().is_none(), "it is the rollback");
         lab.slots().give_up(&plan.image.sha256).unwrap();
         lab.boots(None);
         assert_eq!(evidence(lab.layout()), Evidence::No);
-        assert!(plan.problems(true).unwrap().is_empty());
+        assert!(plan.problems(Expected::InstalledOrUndone).unwrap().is_empty());
         plans::set_result(lab.layout(), &id, Way::Back, &Outcome::Complete).unwrap();
         // Tried by hand, it is nothing to be left.
-        lab.slots().arm(Some(Name::A), true).unwrap();
+        lab.slots().arm(Some(Name::A), Retry::Allow).unwrap();
         lab.boots(Some(Name::A));
         assert_eq!(evidence(lab.layout()), Evidence::No);
     }
@@ -506,20 +503,28 @@ mod tests {
     fn packages_wait_for_a_slot_that_is_tried_and_an_image_for_packages() {
         let (lab, id) = machine();
         let plan = of(&lab, &id);
-        assert_eq!(plan.against().unwrap(), None);
-        assert_eq!(against_packages(lab.layout()).unwrap(), None);
+        assert!(plan.against().unwrap().is_none());
+        assert!(against_packages(lab.layout()).unwrap().is_none());
         let other = PlanId::parse(&"ab".repeat(32)).unwrap();
         std::fs::create_dir_all(lab.layout().plan(&other)).unwrap();
         plans::count_attempts(lab.layout(), &other, Way::There, 1).unwrap();
-        assert!(plan.against().unwrap().unwrap().contains("an update has begun"));
+        assert!(plan.against().unwrap().unwrap().to_string().contains("an update has begun"));
         plans::forget_result(lab.layout(), &other, Way::There).unwrap();
         lab.slots().try_image(&plan.image.sha256, Duration::ZERO).unwrap();
-        assert!(against_packages(lab.layout()).unwrap().unwrap().contains("slot a is armed"));
-        assert!(against_reboot(lab.layout()).unwrap().unwrap().contains("slot a is armed"));
+        assert!(
+            against_packages(lab.layout())
+                .unwrap()
+                .unwrap()
+                .to_string()
+                .contains("slot a is armed")
+        );
+        assert!(
+            against_reboot(lab.layout()).unwrap().unwrap().to_string().contains("slot a is armed")
+        );
         lab.slots().take_back(&plan.image.sha256).unwrap();
-        assert_eq!(against_reboot(lab.layout()).unwrap(), None);
+        assert!(against_reboot(lab.layout()).unwrap().is_none());
         lab.slots().withdraw().unwrap();
-        assert!(plan.against().unwrap().unwrap().contains("nobody leaves it"));
+        assert!(plan.against().unwrap().unwrap().to_string().contains("nobody leaves it"));
     }
 
     #[test]

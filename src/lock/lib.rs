@@ -1,5 +1,7 @@
-//! Stores of the reboot semaphore: etcd for a fleet, a local file for one machine.
+//! The stores of the fleet's lock: etcd, a FleetLock server, or local storage (a file for one machine, a
+//! database for the hub). [`SlotStore`] is the one interface to all of them.
 //!
+//! They also keep each node's record. The rules of the semaphore are in `lockkeeper_core::lock`.
 //! Every store keeps the contract that `tests/servers/lock_contract` checks.
 
 use std::{
@@ -8,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use self::poll::Polled;
 pub use self::{
     error::StoreError,
     stored::{Token, parse_slots},
 };
+use self::{etcd::QuorumError, poll::Polled};
 pub use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_core::{
     fleet::missed::{Missed, Silence},
@@ -393,7 +395,7 @@ impl SlotStore {
     ///
     /// # Errors
     /// Why they cannot be seen.
-    pub async fn cluster(&self, own_addresses: &[IpAddr]) -> Result<Option<Cluster>, String> {
+    pub async fn cluster(&self, own_addresses: &[IpAddr]) -> Result<Option<Cluster>, QuorumError> {
         match self {
             Self::Etcd(store) => store.cluster(own_addresses).await.map(Some),
             Self::Local(_) | Self::FleetLock(_) => Ok(None),
@@ -404,9 +406,9 @@ impl SlotStore {
     ///
     /// # Errors
     /// Why that cannot be determined.
-    pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, String> {
+    pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, QuorumError> {
         match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.carries_member().map_err(|error| error.to_string()),
+            Some(cluster) => cluster.carries_member().map_err(QuorumError::PlaceUnknown),
             None => Ok(false),
         }
     }
@@ -416,7 +418,7 @@ impl SlotStore {
     ///
     /// # Errors
     /// Why it was not handed over.
-    pub async fn step_aside(&self, own_addresses: &[IpAddr]) -> Result<Aside, String> {
+    pub async fn step_aside(&self, own_addresses: &[IpAddr]) -> Result<Aside, QuorumError> {
         match self {
             Self::Etcd(store) => store.step_aside(own_addresses).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(Aside::default()),
@@ -428,9 +430,9 @@ impl SlotStore {
     ///
     /// # Errors
     /// What is not well, or why that cannot be determined.
-    pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), String> {
+    pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), QuorumError> {
         match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.all_well().map_err(|error| error.to_string()),
+            Some(cluster) => cluster.all_well().map_err(QuorumError::Unhealthy),
             None => Ok(()),
         }
     }

@@ -2,7 +2,10 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
-use super::{PackageError, locks};
+use super::{
+    PackageError,
+    locks::{self, LockHolder},
+};
 
 /// The packages of a system at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +55,9 @@ impl Changed {
 ///
 /// # Errors
 /// When that cannot be determined.
-pub fn at_work<const N: usize>(paths: [PathBuf; N]) -> Result<Option<String>, PackageError> {
+pub(crate) fn at_work<const N: usize>(
+    paths: [PathBuf; N],
+) -> Result<Option<LockHolder>, PackageError> {
     for path in paths {
         if let Some(who) = locks::writer(&path)? {
             return Ok(Some(who));

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_host::{command::CommandError, state_file::StateFileError};
+use lockkeeper_host::{command::CommandError, forgets::Volatile, state_file::StateFileError};
 
 use super::{lack::Lack, snapshot::SnapshotError};
 
@@ -39,8 +39,8 @@ pub enum PackageError {
     #[error("it cannot be determined which package manager looks after this system: it has {0}")]
     NoManager(&'static str),
     /// Nothing that is installed would last.
-    #[error("{0}")]
-    Forgets(String),
+    #[error(transparent)]
+    Forgets(Volatile),
     /// No such plan here.
     #[error("plan {} is not known here (any more); check again", .0.short())]
     NoPlan(PlanId),

@@ -1,5 +1,7 @@
-//! Packages, whatever manages them: what an update needs of a package manager, and what it leaves on
-//! our own disk. There are two: [`apt`](super::apt) and [`dnf`](super::dnf).
+//! Package updates with apt or dnf: choosing packages, staging them, installing them offline, and rolling
+//! back, from saved packages or from a [`snapshot`] of the root.
+//!
+//! [`PackageManager`] is the interface to both package managers. [`plans`] stores each plan and its progress.
 
 use std::{collections::BTreeMap, fmt, future::ready, time::Duration};
 
@@ -7,7 +9,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_host::os_release::{distribution, this_distribution};
 
 use self::plans::{Outcome, Way};
-pub use self::{condition::Condition, error::PackageError};
+pub use self::{condition::Condition, error::PackageError, refusal::Refusal};
 use lockkeeper_config::settings::{NewDependencies, Packages, Removals, Snapshot};
 use lockkeeper_core::{
     channel::allowed::Allowed,
@@ -38,6 +40,7 @@ mod microcode;
 pub mod package_manager;
 pub mod plans;
 pub mod progress;
+mod refusal;
 pub mod running_script;
 pub mod snapshot;
 pub mod stage;
@@ -104,6 +107,15 @@ pub struct Leftovers {
     pub changed_since: Vec<String>,
 }
 
+/// The state in which a plan counts as healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expected {
+    /// It is installed.
+    Installed,
+    /// It is installed, or rolled back as a whole.
+    InstalledOrUndone,
+}
+
 /// What is new in a package.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
@@ -130,7 +142,7 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     }
 
     /// Why a staged plan could not be begun, as far as that shows before.
-    fn against(&self) -> BoxFuture<'_, Option<String>> {
+    fn against(&self) -> BoxFuture<'_, Option<Refusal>> {
         std::future::ready(None).boxed()
     }
 
@@ -154,9 +166,8 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
 
     /// Simulates the rollback of a confirmed plan, and changes nothing on the system. The inner error says why the
     /// rollback is impossible.
-    fn preview_rollback<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Result<Leftovers, String>> {
-        let why = "only apt can roll back an update after it has succeeded";
-        Box::pin(ready(Ok(Err(why.to_owned()))))
+    fn preview_rollback<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Result<Leftovers, Refusal>> {
+        Box::pin(ready(Ok(Err(Refusal::RollbackUnsupported))))
     }
 
     /// Arranges for a staged plan to begin with a snapshot, if that is configured ([`snapshot`]). A
@@ -184,9 +195,8 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         lock_limit: Duration,
     ) -> BoxFuture<'a, Outcome>;
 
-    /// What is wrong with the packages of a plan that was installed, or tried, one sentence each. `or_undone`:
-    /// one that was undone as a whole is well, too.
-    fn problems<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>>;
+    /// What is wrong with the packages of a plan that was installed, or tried, one sentence each.
+    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>>;
 
     /// The version of everything installed, by `name:arch`; an error when a package is broken.
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>>;

@@ -4,12 +4,21 @@ use std::{
     fs::{self, File, Metadata},
     io::ErrorKind,
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::PackageError;
+
+/// A process that holds the lock of a package manager: `dpkg (pid 812) holds /var/lib/dpkg/lock`.
+#[derive(Debug, thiserror::Error)]
+#[error("{} holds {}", process.as_deref().unwrap_or("another package manager"), path.display())]
+pub struct LockHolder {
+    /// Its name and pid, if known.
+    process: Option<String>,
+    path: PathBuf,
+}
 
 /// Opens a lock's file, or makes it.
 pub fn open(path: &Path) -> Result<File, PackageError> {
@@ -22,9 +31,9 @@ pub fn is_free(path: &Path) -> Result<bool, PackageError> {
     Ok(fcntl_lock(open(path)?, FlockOperation::NonBlockingLockExclusive).is_ok())
 }
 
-/// Who has locked this file to write, if somebody has: `dpkg (pid 812) holds /var/lib/dpkg/lock`. Nothing is
+/// Who has locked this file to write, if somebody has. Nothing is
 /// locked to find out, so that nobody meets us there.
-pub fn writer(path: &Path) -> Result<Option<String>, PackageError> {
+pub fn writer(path: &Path) -> Result<Option<LockHolder>, PackageError> {
     let file = match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         meta => meta.map_err(PackageError::io("read", path))?,
@@ -32,7 +41,7 @@ pub fn writer(path: &Path) -> Result<Option<String>, PackageError> {
     let locks = Path::new("/proc/locks");
     let locks = fs::read_to_string(locks).map_err(PackageError::io("read", locks))?;
     let found = holders(&locks, file.ino()).find(|pid| has_open(*pid, &file));
-    Ok(found.map(|pid| format!("{} holds {}", process(pid), path.display())))
+    Ok(found.map(|pid| LockHolder { process: Some(process(pid)), path: path.into() }))
 }
 
 /// Another file system has files with the same numbers.
@@ -54,14 +63,12 @@ fn process(pid: u32) -> String {
     }
 }
 
-/// `dpkg (pid 812) holds /var/lib/dpkg/lock`
+/// Who holds a lock that is known to be taken.
 #[must_use]
-pub(crate) fn who_holds(path: &Path) -> String {
+pub(crate) fn who_holds(path: &Path) -> LockHolder {
     let inode = fs::metadata(path).map_or(0, |meta| meta.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let who = holders(&locks, inode).next();
-    let who = who.map_or_else(|| "another package manager".to_owned(), process);
-    format!("{who} holds {}", path.display())
+    LockHolder { process: holders(&locks, inode).next().map(process), path: path.into() }
 }
 
 /// The processes that hold a write lock on a file, from `/proc/locks`.

@@ -1,4 +1,5 @@
-//! Looks through `/proc` for processes that still use files which were deleted or replaced.
+//! Finds processes that still use deleted or replaced files, by reading `/proc`, and remembers which services
+//! were restarted for that. `lockkeeper_core::reboot::stale` decides what to do about them.
 //!
 //! Nothing found there is executed, opened or followed any further than to look at its inode: a
 //! user can name files and arrange mounts so that more would be dangerous, or never come back.

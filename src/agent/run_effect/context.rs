@@ -78,7 +78,9 @@ impl Context {
     ) -> Vec<String> {
         loop {
             let here = match node::addresses() {
-                Ok(addresses) => self.store.member_here(&addresses).await,
+                Ok(addresses) => {
+                    self.store.member_here(&addresses).await.map_err(|why| why.to_string())
+                }
                 Err(error) => Err(chain(&error)),
             };
             match here {

@@ -234,7 +234,7 @@ async fn give_notice(context: &Context, notice: Duration) -> Result<(), String> 
 /// again when this machine is gone.
 async fn step_aside(store: &SlotStore) {
     let aside = match node::addresses() {
-        Ok(addresses) => store.step_aside(&addresses).await,
+        Ok(addresses) => store.step_aside(&addresses).await.map_err(|why| why.to_string()),
         Err(error) => Err(chain(&error)),
     };
     match aside {

@@ -305,7 +305,8 @@ async fn check(context: Context, failed: bool) -> Answer {
     };
     let paced = JsonOrEmpty::new(paced.as_ref()).map_err(|error| chain(&error))?;
     let answer = within(CHECK, executor.check(verified, paced)).await;
-    let answer = answer.map_err(|error| lockkeeper_host::layout::is_link().unwrap_or(error));
+    let answer = answer
+        .map_err(|error| lockkeeper_host::layout::is_link().map_or(error, |why| why.to_string()));
     let answer = answer.map_err(|error| match &unseen {
         // The cause comes first: the executor only misses what was not fetched.
         Some(why) if !error.contains(why) => {
@@ -446,7 +447,7 @@ async fn release(context: Context, settle: Duration, was_down: bool) -> Answer {
     flushed(&context.publisher).await?;
     if was_down {
         let addresses = node::addresses().map_err(|error| chain(&error))?;
-        context.store.all_well(&addresses).await?;
+        context.store.all_well(&addresses).await.map_err(|why| why.to_string())?;
     }
     let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
     let released = context.store.release(groups, node, nonce, settle).await;

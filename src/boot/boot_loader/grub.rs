@@ -2,6 +2,7 @@
 //! variables it keeps from boot to boot (`grub-editenv`).
 
 use super::{
+    error::LoaderError,
     grub_entry,
     grub_env::{DEFAULT, ONCE, value},
     grub_line::{self, Word},
@@ -16,11 +17,11 @@ pub(super) fn kernel(menu: &str, variables: &str) -> Option<String> {
 }
 
 /// All that is started when nobody is at the menu, if each word of its entry is understood.
-pub(super) fn start(menu: &str, variables: &str) -> Result<grub_entry::Start, String> {
+pub(super) fn start(menu: &str, variables: &str) -> Result<grub_entry::Start, LoaderError> {
     if !value(variables, ONCE).is_empty() {
-        return Err("GRUB has a choice for one boot, which only GRUB uses up".to_owned());
+        return Err(LoaderError::GrubOneShot);
     }
-    let unknown = || "what GRUB starts next is not understood".to_owned();
+    let unknown = || LoaderError::UnknownDefault { loader: "GRUB" };
     let menu = Menu::parse(menu).ok_or_else(unknown)?;
     grub_entry::start(&menu.chosen(variables).ok_or_else(unknown)?.commands)
 }
@@ -226,7 +227,8 @@ mod tests {
         assert_eq!(start.initrd, EARLIER.replace("vmlinuz", "initrd.img"));
         assert_eq!(start.options, format!("BOOT_IMAGE={EARLIER} root=/dev/sda1 ro quiet"));
         assert_eq!(start.file_system, "0123-abcd");
-        let said = |menu: &str, variables: &str| super::start(menu, variables).unwrap_err();
+        let said =
+            |menu: &str, variables: &str| super::start(menu, variables).unwrap_err().to_string();
         assert!(said(&menu, ONCE).starts_with("GRUB has a choice for one boot"));
         assert!(said(&menu, "saved_entry=9").ends_with("not understood"));
         assert!(said(MENU, "").contains("file system"), "none is named");

@@ -1,6 +1,8 @@
 //! One entry of GRUB's menu, read so that nothing in it is skipped: every command is one of those
 //! that `grub-mkconfig` writes, and every word is plain.
 
+use super::error::LoaderError;
+
 /// What an entry starts, in GRUB's own words.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Start {
@@ -32,16 +34,16 @@ const WITH_INITRD: &str = "if [ \"${initrdfail}\" = 1 ]; then";
 const SPECIAL: &str = "\\'\"$;&|<>{}()#*?[]~";
 
 /// `commands`: the lines of the entry.
-pub(super) fn start(commands: &[String]) -> Result<Start, String> {
+pub(super) fn start(commands: &[String]) -> Result<Start, LoaderError> {
     let mut read = Reading::default();
     for line in commands {
         read.command(line.trim())?;
     }
     Ok(Start {
-        kernel: read.kernel.ok_or_else(|| missing("which kernel"))?,
-        initrd: read.initrd.ok_or_else(|| missing("which initrd"))?,
+        kernel: read.kernel.ok_or(LoaderError::NoKernel)?,
+        initrd: read.initrd.ok_or(LoaderError::NoInitrd)?,
         options: read.options,
-        file_system: read.file_system.ok_or_else(|| missing("on which file system, by its id"))?,
+        file_system: read.file_system.ok_or(LoaderError::NoFileSystem)?,
     })
 }
 
@@ -68,7 +70,7 @@ struct Condition {
 }
 
 impl Reading {
-    fn command(&mut self, line: &str) -> Result<(), String> {
+    fn command(&mut self, line: &str) -> Result<(), LoaderError> {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some((command, rest)) = words.split_first() else { return Ok(()) };
         let sure = self.conditions.iter().all(|open| open.with_initrd && !open.turned);
@@ -108,7 +110,7 @@ impl Reading {
     }
 
     /// Whichever branch GRUB takes, it is to find the same one; before it loads anything.
-    fn search(&mut self, words: &[&str]) -> Result<(), String> {
+    fn search(&mut self, words: &[&str]) -> Result<(), LoaderError> {
         let wanted = words.contains(&"--fs-uuid") && words.contains(&"--set=root");
         let id = words.last().filter(|id| wanted && is_plain(id) && !id.starts_with('-'));
         let same = |id: &&str| self.file_system.as_deref().is_none_or(|known| known == *id);
@@ -129,9 +131,9 @@ impl Reading {
         }
     }
 
-    fn linux(&mut self, words: &[&str]) -> Result<(), String> {
+    fn linux(&mut self, words: &[&str]) -> Result<(), LoaderError> {
         if !self.found {
-            return Err(missing("on which file system, by its id"));
+            return Err(LoaderError::NoFileSystem);
         }
         let plain = words.iter().all(|word| is_plain(word));
         let Some((path, options)) = words.split_first().filter(|_| plain) else {
@@ -143,7 +145,7 @@ impl Reading {
         Ok(())
     }
 
-    fn initrd(&mut self, words: &[&str]) -> Result<(), String> {
+    fn initrd(&mut self, words: &[&str]) -> Result<(), LoaderError> {
         match words {
             [path] if is_plain(path) => {
                 self.initrd = Some((*path).to_owned());
@@ -155,7 +157,7 @@ impl Reading {
 }
 
 /// `if [ … ]; then insmod x; insmod y; fi`
-fn aside(line: &str) -> Result<(), String> {
+fn aside(line: &str) -> Result<(), LoaderError> {
     let parts = line.split(';').skip(1).map(str::trim);
     let parts = parts.map(|part| part.strip_prefix("then ").unwrap_or(part));
     let mut commands = parts.map(|part| part.split(' ').next().unwrap_or_default());
@@ -163,12 +165,8 @@ fn aside(line: &str) -> Result<(), String> {
     if fine { Ok(()) } else { Err(not_understood(line)) }
 }
 
-fn missing(what: &str) -> String {
-    format!("GRUB's entry does not say {what}")
-}
-
-fn not_understood(line: &str) -> String {
-    format!("GRUB's entry has a line that is not understood: {line}")
+fn not_understood(line: &str) -> LoaderError {
+    LoaderError::UnknownLine { loader: "GRUB", line: line.to_owned() }
 }
 
 fn sets(words: &[&str], variable: &str) -> bool {
@@ -211,7 +209,7 @@ mod tests {
 \tinitrd\t/initrd.img-6.1.0-56-amd64
 ";
 
-    fn read(entry: &str) -> Result<Start, String> {
+    fn read(entry: &str) -> Result<Start, LoaderError> {
         start(&entry.lines().map(str::to_owned).collect::<Vec<_>>())
     }
 
@@ -224,7 +222,7 @@ mod tests {
                 .into(),
             file_system: "ab-cd".into(),
         };
-        assert_eq!(read(ENTRY), Ok(expected));
+        assert_eq!(read(ENTRY).unwrap(), expected);
     }
 
     #[test]
@@ -232,7 +230,7 @@ mod tests {
         let (before, loads) = ENTRY.split_once("\techo\t").unwrap();
         let without = "\techo 'without'\n\tlinux /vmlinuz-6.1.0-56-amd64 root=x ro panic=-1\n";
         let both = format!("{before}{WITH_INITRD}\n\techo\t{loads}else\n{without}fi\ninitrdfail\n");
-        assert_eq!(read(&both), read(ENTRY));
+        assert_eq!(read(&both).unwrap(), read(ENTRY).unwrap());
         for (what, by) in [
             ("linux /vmlinuz", "linux /other"),
             ("\nelse\n", "\nelse\ninitrd /other\n"),
@@ -276,13 +274,13 @@ mod tests {
         ] {
             let entry = ENTRY.replacen(what, by, 1);
             assert_ne!(entry, ENTRY, "{what}");
-            let said = read(&entry).unwrap_err();
+            let said = read(&entry).unwrap_err().to_string();
             assert!(said.starts_with("GRUB's entry has a line"), "{entry}: {said}");
         }
         for missing in ["\tlinux\t", "\tinitrd\t", "  search", "else", "root ab-cd", "root --hint"]
         {
             let kept = ENTRY.lines().filter(|line| !line.contains(missing)).collect::<Vec<_>>();
-            let said = read(&kept.join("\n")).unwrap_err();
+            let said = read(&kept.join("\n")).unwrap_err().to_string();
             assert!(said.starts_with("GRUB's entry does not say"), "{missing}: {said}");
         }
     }

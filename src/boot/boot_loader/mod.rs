@@ -8,6 +8,7 @@ use std::{
 
 use lockkeeper_host::{layout::Layout, mounts, trust::trusted_file};
 
+pub use self::error::LoaderError;
 use self::{
     choices::Choices,
     systemd_boot::Said,
@@ -15,6 +16,7 @@ use self::{
 };
 
 pub mod choices;
+mod error;
 mod grub;
 mod grub_entry;
 pub(crate) mod grub_env;
@@ -44,13 +46,12 @@ pub struct Start {
     pub options: String,
 }
 
-/// All that the boot loader would start next, of files that are root's alone. An error says in words why
-/// that cannot be determined.
-pub fn next_start(layout: &Layout) -> Result<Start, String> {
+/// All that the boot loader would start next, of files that are root's alone.
+pub fn next_start(layout: &Layout) -> Result<Start, LoaderError> {
     match variable(layout, "LoaderInfo") {
         Some(loader) if loader.starts_with("systemd-boot") => start_of_systemd_boot(layout),
-        Some(loader) if !loader.starts_with("GRUB") => Err(format!("{loader} is not known")),
-        None if !looks_like_grub(layout) => Err("GRUB has not started this kernel".to_owned()),
+        Some(loader) if !loader.starts_with("GRUB") => Err(LoaderError::UnknownLoader(loader)),
+        None if !looks_like_grub(layout) => Err(LoaderError::NotGrub),
         _ => start_of_grub(layout),
     }
 }
@@ -63,11 +64,11 @@ fn looks_like_grub(layout: &Layout) -> bool {
     read("proc/cmdline").starts_with("BOOT_IMAGE=") && kind.is_none_or(|kind| kind >> 4 != SYSLINUX)
 }
 
-fn start_of_grub(layout: &Layout) -> Result<Start, String> {
+fn start_of_grub(layout: &Layout) -> Result<Start, LoaderError> {
     if layout.at("boot/grub/custom.cfg").exists() {
-        return Err("/boot/grub/custom.cfg is there, and not read".to_owned());
+        return Err(LoaderError::GrubCustomMenu);
     }
-    let (menu, variables) = grub_files(layout).ok_or("GRUB's menu cannot be read")?;
+    let (menu, variables) = grub_files(layout).ok_or(LoaderError::GrubMenuUnreadable)?;
     let grub_entry::Start { kernel, initrd, options, file_system } =
         grub::start(&menu, &variables)?;
     let on = ("ID_FS_UUID", &*file_system);
@@ -75,12 +76,12 @@ fn start_of_grub(layout: &Layout) -> Result<Start, String> {
     Ok(Start { kernel: file(&kernel)?, initrd: file(&initrd)?, options })
 }
 
-fn start_of_systemd_boot(layout: &Layout) -> Result<Start, String> {
+fn start_of_systemd_boot(layout: &Layout) -> Result<Start, LoaderError> {
     let partition = variable(layout, "LoaderDevicePartUUID");
-    let partition = partition.ok_or("systemd-boot does not say which partition is its own")?;
+    let partition = partition.ok_or(LoaderError::NoPartition)?;
     let files = place_of_systemd_boot(layout)
         .and_then(|place| Some((place, systemd_boot_files(layout, place)?)));
-    let (place, (entries, said)) = files.ok_or("systemd-boot's entries cannot be read")?;
+    let (place, (entries, said)) = files.ok_or(LoaderError::EntriesUnreadable)?;
     let systemd_boot::Start { kernel, initrd, options } = systemd_boot::start(&entries, &said)?;
     let (partition, place) = (partition.to_lowercase(), Path::new("/").join(place));
     let on = ("ID_PART_ENTRY_UUID", &*partition);
@@ -95,12 +96,9 @@ fn locate(
     folder: &Path,
     on: (&str, &str),
     named: &str,
-) -> Result<PathBuf, String> {
-    let other = || format!("{named} is not known to lie in {}", folder.display());
-    let mount = |path: &Path| {
-        let found = mounts::holding(layout, path);
-        found.map_err(|error| format!("the mount table cannot be read: {error}"))
-    };
+) -> Result<PathBuf, LoaderError> {
+    let other = || LoaderError::Elsewhere { file: named.to_owned(), directory: folder.to_owned() };
+    let mount = |path: &Path| mounts::holding(layout, path).map_err(LoaderError::MountTable);
     let held = mount(folder)?;
     let plain = |part: Component<'_>| matches!(part, Component::RootDir | Component::Normal(_));
     let rest = held.inside(folder).and_then(|inside| {
@@ -110,23 +108,33 @@ fn locate(
     if held.property(layout, on.0).as_deref() != Some(on.1) || mount(&path)? != held {
         return Err(other());
     }
-    trusted_file(layout.root(), &path).map_err(|why| why.to_string())
+    Ok(trusted_file(layout.root(), &path)?)
+}
+
+/// A request that only a boot through the firmware carries out.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FirmwareRequest {
+    #[error("the firmware has a choice for one boot (BootNext)")]
+    BootNext,
+    #[error("the firmware is asked for something in the next boot (OsIndications)")]
+    OsIndications,
 }
 
 /// What the firmware is to do with the next boot itself, if there is something.
 #[must_use]
-pub(crate) fn asked_of_firmware(layout: &Layout) -> Option<String> {
+pub(crate) fn asked_of_firmware(layout: &Layout) -> Option<FirmwareRequest> {
     let read = |name: &str| {
         let folder = layout.at(VARIABLES);
         fs::read(folder.join(format!("{name}-{FIRMWARE}"))).ok()
     };
     if read("BootNext").is_some() {
-        return Some("the firmware has a choice for one boot (BootNext)".to_owned());
+        return Some(FirmwareRequest::BootNext);
     }
     // Four bytes of attributes come first.
     let wishes = read("OsIndications")?;
     let any = wishes.get(4..).is_none_or(|bits| bits.iter().any(|bits| *bits != 0));
-    any.then(|| "the firmware is asked for something in the next boot (OsIndications)".to_owned())
+    any.then_some(FirmwareRequest::OsIndications)
 }
 
 /// Was the machine started by UEFI, and not by BIOS?
@@ -138,14 +146,12 @@ pub fn is_uefi(layout: &Layout) -> bool {
 /// Does the firmware start only what is signed (Secure Boot)?
 ///
 /// # Errors
-/// In words, when that cannot be determined.
-pub fn is_secure_boot(layout: &Layout) -> Result<bool, String> {
+/// When that cannot be determined.
+pub fn is_secure_boot(layout: &Layout) -> Result<bool, LoaderError> {
     let folder = layout.at(VARIABLES);
     let is_read = fs::read_dir(&folder).is_ok_and(|mut all| all.next().is_some());
     if is_uefi(layout) && !is_read {
-        return Err(
-            "whether Secure Boot is on cannot be determined: efivarfs is not mounted".to_owned()
-        );
+        return Err(LoaderError::NoEfivars);
     }
     // Four bytes of attributes come first. Firmware without that variable knows no Secure Boot.
     let value = fs::read(folder.join(format!("SecureBoot-{FIRMWARE}")));
@@ -306,7 +312,7 @@ mod tests {
     #[test]
     fn grubs_files_are_found_where_their_file_system_is_mounted() {
         let (system, layout) = System::new();
-        let why = || next_start(&layout).unwrap_err();
+        let why = || next_start(&layout).unwrap_err().to_string();
         for (started, kind) in [("initrd=x root=x", "33"), ("BOOT_IMAGE=/vmlinuz root=x", "50")] {
             system.write("proc/cmdline", started.as_bytes());
             system.write(LOADER_TYPE, kind.as_bytes());
@@ -329,7 +335,7 @@ mod tests {
             initrd: system.path("boot/initrd.img-6.1"),
             options: "BOOT_IMAGE=/@/boot/vmlinuz-6.1 root=x ro".to_owned(),
         };
-        assert_eq!(next_start(&layout), Ok(start.clone()));
+        assert_eq!(next_start(&layout).unwrap(), start);
         // Another file system is mounted there; it is another subvolume; it is another disk.
         let over = format!("{TABLE}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
         for (path, content) in [
@@ -345,7 +351,7 @@ mod tests {
         system.write("boot/grub/grub.cfg", MENU.replace("/boot/vm", "/boot/../boot/vm").as_bytes());
         assert!(why().ends_with("is not known to lie in /boot"));
         system.write("boot/grub/grub.cfg", MENU.as_bytes());
-        assert_eq!(next_start(&layout), Ok(start));
+        assert_eq!(next_start(&layout).unwrap(), start);
         let writable = fs::Permissions::from_mode(0o666);
         fs::set_permissions(system.path("boot/initrd.img-6.1"), writable).unwrap();
         assert!(why().contains("can be written by others"));
@@ -356,7 +362,7 @@ mod tests {
     #[test]
     fn systemd_boots_files_are_found_on_its_own_partition() {
         let (system, layout) = System::new();
-        let why = || next_start(&layout).unwrap_err();
+        let why = || next_start(&layout).unwrap_err().to_string();
         system.set("LoaderInfo", "systemd-boot 257.9-1");
         assert!(why().contains("which partition"));
         system.set("LoaderDevicePartUUID", "AB-CD");
@@ -376,7 +382,7 @@ mod tests {
             initrd: system.path("efi/token/6.1/initrd"),
             options: "root=x ro".to_owned(),
         };
-        assert_eq!(next_start(&layout), Ok(start));
+        assert_eq!(next_start(&layout).unwrap(), start);
         system.set("LoaderInfo", "rEFInd");
         assert_eq!(why(), "rEFInd is not known");
     }
@@ -385,27 +391,30 @@ mod tests {
     fn what_the_firmware_is_asked_for_is_seen() {
         let (system, layout) = System::new();
         let path = |name: &str| format!("sys/firmware/efi/efivars/{name}-{FIRMWARE}");
-        assert_eq!(asked_of_firmware(&layout), None);
+        assert!(asked_of_firmware(&layout).is_none());
         system.write(&path("OsIndications"), &[7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(asked_of_firmware(&layout), None);
+        assert!(asked_of_firmware(&layout).is_none());
         system.write(&path("OsIndications"), &[7, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
-        assert!(asked_of_firmware(&layout).unwrap().contains("OsIndications"));
+        assert!(asked_of_firmware(&layout).unwrap().to_string().contains("OsIndications"));
         system.write(&path("BootNext"), &[7, 0, 0, 0, 1, 0]);
-        assert!(asked_of_firmware(&layout).unwrap().contains("BootNext"));
+        assert!(asked_of_firmware(&layout).unwrap().to_string().contains("BootNext"));
     }
 
     #[test]
     fn secure_boot_is_off_only_where_the_firmware_can_say_so() {
         let (system, layout) = System::new();
-        assert_eq!((is_uefi(&layout), is_secure_boot(&layout)), (false, Ok(false)));
+        assert_eq!((is_uefi(&layout), is_secure_boot(&layout).unwrap()), (false, false));
         fs::create_dir_all(system.path("sys/firmware/efi/efivars")).unwrap();
-        assert!(is_uefi(&layout) && is_secure_boot(&layout).unwrap_err().contains("not mounted"));
+        assert!(
+            is_uefi(&layout)
+                && is_secure_boot(&layout).unwrap_err().to_string().contains("not mounted")
+        );
         system.set("LoaderInfo", "GRUB 2.12");
-        assert_eq!((other_than_grub(&layout), is_secure_boot(&layout)), (None, Ok(false)));
+        assert_eq!((other_than_grub(&layout), is_secure_boot(&layout).unwrap()), (None, false));
         for (value, expected) in [(0, false), (1, true)] {
             let path = format!("sys/firmware/efi/efivars/SecureBoot-{FIRMWARE}");
             system.write(&path, &[6, 0, 0, 0, value]);
-            assert_eq!(is_secure_boot(&layout), Ok(expected));
+            assert_eq!(is_secure_boot(&layout).unwrap(), expected);
         }
     }
 

@@ -5,6 +5,8 @@ use std::cmp::{Ordering, Reverse};
 
 use lockkeeper_core::{glob::any_matches, packages::deb_version};
 
+use super::error::LoaderError;
+
 /// What is not in the entries.
 #[derive(Debug, Default)]
 pub(super) struct Said {
@@ -43,12 +45,12 @@ pub(super) fn kernel(files: &[(String, String)], said: &Said) -> Option<String> 
 }
 
 /// All that is started when nobody is at the menu, if each field of its entry is understood.
-pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, String> {
+pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, LoaderError> {
     if said.once.is_some() {
-        return Err("systemd-boot has a choice for one boot, which only it uses up".to_owned());
+        return Err(LoaderError::SystemdBootOneShot);
     }
     let chosen = chosen(files, said);
-    let chosen = chosen.ok_or("what systemd-boot starts next is not understood")?;
+    let chosen = chosen.ok_or(LoaderError::UnknownDefault { loader: "systemd-boot" })?;
     let (mut kernels, mut initrds, mut options) = (Vec::new(), Vec::new(), Vec::new());
     for line in chosen.text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         match line.split_once(char::is_whitespace).map(|(name, value)| (name, value.trim())) {
@@ -57,9 +59,10 @@ pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, St
             Some(("options", value)) => options.push(value),
             Some((name, _)) if ASIDE.contains(&name) || name.starts_with('#') => {}
             _ => {
-                return Err(format!(
-                    "systemd-boot's entry has a line that is not understood: {line}"
-                ));
+                return Err(LoaderError::UnknownLine {
+                    loader: "systemd-boot",
+                    line: line.to_owned(),
+                });
             }
         }
     }
@@ -69,7 +72,7 @@ pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, St
             initrd: (*initrd).to_owned(),
             options: options.join(" "),
         }),
-        _ => Err("systemd-boot's entry is not of one kernel and one initrd".to_owned()),
+        _ => Err(LoaderError::NotOneKernel),
     }
 }
 
@@ -212,12 +215,12 @@ mod tests {
         let id = "systemd.machine_id=0123456789abcdef0123456789abcdef";
         assert_eq!(read.options, format!("root=/dev/sda1 ro quiet {id}"));
         let once = Said { once: Some("x.conf".to_owned()), ..Said::default() };
-        assert!(start(&entries(), &once).unwrap_err().contains("for one boot"));
+        assert!(start(&entries(), &once).unwrap_err().to_string().contains("for one boot"));
         for more in ["devicetree /x.dtb", "uki /x.efi", "initrd /ucode.img", "linux /x", "profile"]
         {
             let with = |(name, text): (String, String)| (name, format!("{text}\n{more}\n"));
             let files: Vec<(String, String)> = entries().into_iter().map(with).collect();
-            let said = start(&files, &Said::default()).unwrap_err();
+            let said = start(&files, &Said::default()).unwrap_err().to_string();
             assert!(said.starts_with("systemd-boot's entry"), "{more}: {said}");
         }
     }

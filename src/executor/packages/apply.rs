@@ -6,7 +6,7 @@ use lockkeeper_core::{error::chain, packages::plan::PlanId};
 use lockkeeper_host::{clock, forgets, layout::Layout};
 use lockkeeper_images::image_plan::{self, ImagePlan};
 use lockkeeper_packages::{
-    PackageError, faulty, package_manager,
+    Expected, PackageError, faulty, package_manager,
     plans::{self, Outcome, Way},
     snapshot,
 };
@@ -75,14 +75,18 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
     let refused = answered(against(layout, id, choice, follows, clock::wall()))?;
     match answered(ImagePlan::of(layout, id))? {
         _ if refused.is_some() => Ok(refused),
-        Some(image) => done(image.against()),
+        Some(image) => Ok(done(image.against())?.map(|why| why.to_string())),
         None if answered(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
-        None => match forgets::sentence(layout)
-            .or(answered(package_manager::of(layout))?.against().await)
+        None => match forgets::volatile(layout).map(|why| why.to_string()).or(answered(
+            package_manager::of(layout),
+        )?
+        .against()
+        .await
+        .map(|why| why.to_string()))
         {
             // The package manager itself would say so when the node is drained.
             Some(why) => Ok(Some(why)),
-            None => done(image_plan::against_packages(layout)),
+            None => Ok(done(image_plan::against_packages(layout))?.map(|why| why.to_string())),
         },
     }
 }
@@ -121,18 +125,17 @@ pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> 
 
 /// What is wrong with the packages of a plan, one sentence each. For `Verify`: that the plan was installed
 /// exactly, the transaction has judged.
-/// `or_undone`: a plan that was undone as a whole is well, too.
 pub async fn verify_installed(
     layout: &Layout,
     id: &PlanId,
-    or_undone: bool,
+    expected: Expected,
 ) -> Result<Vec<String>, PackageError> {
     let plan = plans::load(layout, id)?;
     if let Some(left) = snapshot::left_behind(layout).await? {
         let why = "the node still runs on the root that was rolled back, and has to reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
-    package_manager::of(layout)?.problems(&plan, or_undone).await
+    package_manager::of(layout)?.problems(&plan, expected).await
 }
 
 #[cfg(test)]

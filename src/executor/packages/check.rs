@@ -29,7 +29,7 @@ pub async fn check(
     verified: Option<Ripe>,
     mut following: Option<&mut Following>,
 ) -> Result<CheckReport, PackageError> {
-    if let Some(why) = forgets::sentence(layout) {
+    if let Some(why) = forgets::volatile(layout) {
         return Err(PackageError::Forgets(why));
     }
     if let Err(error) = rollback::expire(layout, rules.packages.keep_rollback, clock::wall()) {

@@ -56,7 +56,7 @@ pub async fn preview(
     } else if let Some(why) = too_old_agent(manager.as_ref(), &plan) {
         Err(why)
     } else {
-        manager.preview_rollback(&plan).await?
+        manager.preview_rollback(&plan).await?.map_err(|why| why.to_string())
     };
     let refused = simulated.as_ref().err().cloned();
     let Leftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
@@ -130,7 +130,7 @@ async fn deny_if_possible(run: &Run<'_>) -> Result<Result<(), String>, PackageEr
         return Ok(Err(why));
     }
     if let Err(why) = manager.preview_rollback(&plan).await? {
-        return Ok(Err(why));
+        return Ok(Err(why.to_string()));
     }
     faulty::remember(layout, &faulty::recall(layout)?.with_rollback(&plan, clock::wall())).map(Ok)
 }

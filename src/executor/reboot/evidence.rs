@@ -9,9 +9,9 @@ use lockkeeper_packages::{package_manager, snapshot};
 /// Asks the system's package manager, and compares the root that is mounted, and the system that runs,
 /// with those that the next boot starts.
 pub async fn reboot_evidence(layout: &Layout) -> Evidence {
-    if let Some(why) = forgets::sentence(layout) {
+    if let Some(why) = forgets::volatile(layout) {
         // After a boot it would ask for the same again, and not know that it has.
-        return Evidence::Unknown { why };
+        return Evidence::Unknown { why: why.to_string() };
     }
     let packages = match package_manager::of(layout) {
         Ok(manager) => manager.reboot_evidence().await,

@@ -44,9 +44,9 @@ fn keep(context: &Context, note: &Note) -> Result<(), WorkloadError> {
 /// What would be started; an error says in words why nothing may be.
 pub fn next(context: &Context) -> Result<Start, String> {
     if let Some(why) = kexec::obstacle(&context.layout) {
-        return Err(why);
+        return Err(why.to_string());
     }
-    let next = boot_loader::next_start(&context.layout)?;
+    let next = boot_loader::next_start(&context.layout).map_err(|why| why.to_string())?;
     let (note, now) = noted(context).map_err(|error| chain(&error))?;
     match note.against(&now, &next.kernel.to_string_lossy()) {
         Some(why) => Err(why.to_string()),

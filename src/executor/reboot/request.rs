@@ -24,7 +24,7 @@ pub async fn reboot(
     let against = image_plan::against_reboot(&context.layout);
     if let Some(reason) = against.map_err(|error| WorkloadError::Slots(chain(&error)))? {
         warn!("no reboot: {reason}");
-        return Ok(RebootReport::Refused { reason });
+        return Ok(RebootReport::Refused { reason: reason.to_string() });
     }
     if let Some(refused) = packages_forbid(context).await? {
         return Ok(refused);

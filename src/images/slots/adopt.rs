@@ -7,7 +7,7 @@ use lockkeeper_core::images::{self, Name, SlotState, Starter};
 use lockkeeper_host::command::Command;
 
 use super::{
-    SlotError, Slots,
+    Refusal, SlotError, Slots,
     files::{FILES, IN_INITRD, MENU, SAVED_ENTRY, default_of, put},
     kernel::release,
     obstacles,
@@ -60,10 +60,7 @@ impl Slots {
 
     /// Who can start slots here, if the machine may have some.
     async fn fits(&self) -> Result<Starter, SlotError> {
-        obstacles::starter(&self.layout).await.map_err(|against| {
-            let why = against.join("; ");
-            SlotError::refused(format!("this machine cannot have slots: {why}"))
-        })
+        Ok(obstacles::starter(&self.layout).await.map_err(Refusal::Unsuitable)?)
     }
 
     /// Makes the machine ready. May be run again after it was cut off, and after the package has brought
@@ -71,8 +68,7 @@ impl Slots {
     pub async fn adopt(&self) -> Result<String, SlotError> {
         let before = self.place.adopted()?;
         if let Some(name) = self.here()?.running {
-            let why = format!("the machine runs slot {name}: adopt is for its own system");
-            return Err(SlotError::refused(why));
+            return Err(Refusal::AdoptInSlot(name).into());
         }
         let is_complete = before.as_ref().is_some_and(|adopted| adopted.complete);
         if is_complete && self.moved()?.is_none() && self.outdated()?.is_none() {
@@ -114,9 +110,7 @@ impl Slots {
             if Name::ALL.iter().any(|name| !menu.contains(&name.entry()))
                 || default_of(&menu) != Some(SAVED_ENTRY)
             {
-                return Err(SlotError::refused(
-                    "GRUB's menu does not have what it should: see rebootctl slots abandon",
-                ));
+                return Err(Refusal::MenuIncomplete.into());
             }
         }
         self.give_sums()?;
@@ -140,13 +134,11 @@ impl Slots {
     /// them.
     pub async fn abandon(&self) -> Result<String, SlotError> {
         let Some(adopted) = self.place.adopted()? else {
-            return Err(SlotError::refused(
-                "this machine is not ready for slots, so there is nothing to undo",
-            ));
+            return Err(Refusal::NothingToAbandon.into());
         };
         let _lock = self.alone()?;
         self.free_of_trials()?;
-        images::may_abandon(&self.here()?).map_err(|why| SlotError::Refused(why.to_string()))?;
+        images::may_abandon(&self.here()?).map_err(Refusal::State)?;
         self.place.adopt(&Adopted { complete: false, ..adopted.clone() })?;
         let own = (Choice::Default, &*adopted.saved_entry);
         self.choose(&[(Choice::Once, ""), (Choice::Damaged, ""), own])?;
@@ -195,17 +187,11 @@ impl Slots {
     pub(super) fn is_up_to_date(&self) -> Result<(), SlotError> {
         if let Some(name) = self.moved()? {
             let place = self.place.home(name);
-            return Err(SlotError::refused(format!(
-                "{} is in another file system than it was: mount its own, or run rebootctl slots adopt again, in the \
-                 machine's own system",
-                place.display()
-            )));
+            return Err(Refusal::Moved(place).into());
         }
         match self.outdated()? {
             None => Ok(()),
-            Some(path) => Err(SlotError::refused(format!(
-                "{path} is not what the package has: run rebootctl slots adopt again, in the machine's own system"
-            ))),
+            Some(path) => Err(Refusal::Outdated(path).into()),
         }
     }
 

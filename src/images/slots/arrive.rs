@@ -14,7 +14,7 @@ use lockkeeper_host::{clock, layout::Layout, state_file};
 use lockkeeper_packages::plans;
 use serde::{Deserialize, Serialize};
 
-use super::{SlotError, Slots, incoming::Incoming};
+use super::{Refusal, SlotError, Slots, incoming::Incoming};
 use crate::storage::UNFIT;
 
 /// Format of [`Answer`].
@@ -95,13 +95,13 @@ impl Slots {
         let _lock = incoming.fill(&file, source)?;
         self.is_up_to_date()?;
         if self.free_slot(&image)? != name {
-            return Err(SlotError::refused("another slot is free by now: stage it again"));
+            return Err(Refusal::OtherSlotFree.into());
         }
         let (here, ..) = self.all()?;
         let said = self.complete(name, image.sha256.clone(), &here).await;
         if let Err(SlotError::Refused(why)) = &said {
             // It need not lie here for that, and is not to come again and again either.
-            self.note_unfit(&image, why, clock::wall())?;
+            self.note_unfit(&image, &why.to_string(), clock::wall())?;
             incoming.clear();
         }
         let said = said?;
@@ -137,10 +137,10 @@ impl Slots {
     fn free_slot(&self, image: &SystemImage) -> Result<Name, SlotError> {
         let (here, standings, records) = self.all()?;
         if standings.iter().any(|(_, standing)| *standing == SlotState::Trying) {
-            return Err(SlotError::refused("the slot that runs is not confirmed yet"));
+            return Err(Refusal::Unconfirmed.into());
         }
         if self.was_bad(image)? {
-            return Err(SlotError::refused("this image was tried here, and was bad"));
+            return Err(Refusal::FailedHere.into());
         }
         self.vacant(&here, &standings, &records)
     }
@@ -148,14 +148,14 @@ impl Slots {
     fn image_of(&self, id: &PlanId) -> Result<SystemImage, SlotError> {
         let plan = plans::load(&self.layout, id)?;
         let image = plan.image.map(|image| *image);
-        image.ok_or_else(|| SlotError::refused("the plan is none of an image"))
+        image.ok_or(SlotError::Refused(Refusal::NotAnImagePlan))
     }
 
     fn index(&self) -> Result<Index, SlotError> {
         let path = index_file(&self.layout);
         let text = std::fs::read(&path);
         let text = text.map_err(SlotError::io(format!("read {}", path.display())))?;
-        Index::parse(&text).map_err(|error| SlotError::refused(error.to_string()))
+        Index::parse(&text).map_err(|error| SlotError::Refused(Refusal::BadIndex(error)))
     }
 
     /// Writes down that an image does not do here.
@@ -176,7 +176,7 @@ impl Slots {
             return Ok(());
         }
         let again = seen.checked_add(PAUSE).unwrap_or(seen);
-        Err(SlotError::refused(format!("{why}; it is fetched again from {again} on")))
+        Err(Refusal::RecentlyUnfit { reason: why, until: again }.into())
     }
 
     fn unfit(&self) -> PathBuf {

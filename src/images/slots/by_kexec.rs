@@ -8,7 +8,7 @@ use lockkeeper_boot::{boot_loader::Start, kexec};
 use lockkeeper_core::images::{Name, Starter};
 use lockkeeper_host::{boot, command::Command};
 
-use super::{SlotError, Slots, files::MENU};
+use super::{Refusal, SlotError, Slots, files::MENU};
 
 impl Slots {
     /// Loads the slot that was noted to be tried so; `None` when there is none. Where that fails, nothing is
@@ -28,18 +28,17 @@ impl Slots {
         let menu = self.place.own(MENU);
         let text = fs::read_to_string(&menu);
         let text = text.map_err(SlotError::io(format!("read {}", menu.display())))?;
-        let unknown = || SlotError::refused(format!("{MENU} has no plain entry for slot {name}"));
         let folder = self.place.folder(name);
         let start = Start {
             kernel: folder.join("vmlinuz"),
             initrd: folder.join("initrd.img"),
-            options: options(&text, name).ok_or_else(unknown)?,
+            options: options(&text, name).ok_or(Refusal::NoMenuEntry(name))?,
         };
         Command::new(kexec::PROGRAM).args(kexec::loading(&start)).output().await?;
         if self.place.is_kernel_loaded() {
             return Ok(());
         }
-        Err(SlotError::refused("kexec has loaded nothing"))
+        Err(Refusal::NothingLoaded.into())
     }
 
     /// A slot that is loaded is not, and was not to be tried. `image`: only the one with this image.

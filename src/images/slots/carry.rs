@@ -12,7 +12,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::command::Command;
 
-use super::SlotError;
+use super::{Refusal, SlotError};
 use crate::storage::{BASE, tree::Tree};
 
 const FSTAB: &str = "/etc/fstab";
@@ -68,7 +68,7 @@ fn rewrite(path: &str, upper: &Path, image: &Tree) -> Result<(), SlotError> {
         Some(table) => {
             let its = image.read(path).map_err(failed())?.unwrap_or_default();
             accounts::merge(table, &its, &own)
-                .map_err(|why| SlotError::refused(format!("{path} does not fit: {why}")))?
+                .map_err(|conflict| Refusal::Accounts { path: path.to_owned(), conflict })?
         }
     };
     fs::write(&copy, text).map_err(failed())

@@ -14,7 +14,7 @@ use lockkeeper_pieces::under_way::UnderWay;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
-use super::{SlotError, kernel::ROOM, room::SPARE};
+use super::{Refusal, SlotError, kernel::ROOM, room::SPARE};
 use crate::storage::{Place, free, image, remove_folder};
 
 const SCHEMA: u32 = 1;
@@ -53,9 +53,7 @@ impl<'a> Incoming<'a> {
         index: &'a Index,
     ) -> Result<Self, SlotError> {
         if index.size() != image.size {
-            let why =
-                format!("the index is of {} bytes, the image of {}", index.size(), image.size);
-            return Err(SlotError::Refused(why));
+            return Err(Refusal::IndexSize { index: index.size(), image: image.size }.into());
         }
         Ok(Self { place, name, image, index, spare: SPARE })
     }
@@ -77,10 +75,7 @@ impl<'a> Incoming<'a> {
         let free = free(&partial).map_err(SlotError::io("see how much room there is"))?;
         if free < need {
             self.clear();
-            let mib = |bytes: u64| bytes / (1024 * 1024);
-            let why =
-                format!("{} MiB are needed for the image, and {} MiB free", mib(need), mib(free));
-            return Err(SlotError::Refused(why));
+            return Err(Refusal::NoRoomForImage { need, free }.into());
         }
         Ok(file)
     }
@@ -90,7 +85,7 @@ impl<'a> Incoming<'a> {
         if self.is_under_way() {
             return self.open_with(false);
         }
-        Err(SlotError::refused("the image is not under way (any more): stage it again"))
+        Err(Refusal::NotUnderWay.into())
     }
 
     /// What must be fetched: the numbers of pieces, in runs without their ends. What the slots' images have
@@ -101,7 +96,7 @@ impl<'a> Incoming<'a> {
         for name in Name::ALL {
             let other = self.place.folder(name).join(FILE);
             match if other.is_file() { under_way.take_from(&other) } else { Ok(()) } {
-                Err(error) if is_full(&error) => return Err(self.give_up(file, &error)),
+                Err(error) if is_full(&error) => return Err(self.give_up(file, error)),
                 // It is fetched, then.
                 Err(error) => tracing::warn!("{}: {error}", other.display()),
                 Ok(()) => {}
@@ -115,26 +110,22 @@ impl<'a> Incoming<'a> {
     pub fn fill(&self, file: &File, source: impl Read) -> Result<File, SlotError> {
         let mut under_way = self.under_way(file)?;
         let digest = match image::written(file, |complete| under_way.fill(source, complete)) {
-            Err(error) if is_full(&error) => return Err(self.give_up(file, &error)),
+            Err(error) if is_full(&error) => return Err(self.give_up(file, error)),
             digest => digest.map_err(self.failed("fill"))?,
         };
         let lock = self.lock()?;
         if !self.is_mine(file) {
-            return Err(SlotError::refused("another image was staged meanwhile: stage it again"));
+            return Err(Refusal::OtherImageStaged.into());
         }
         if digest == self.image.sha256 {
             return Ok(lock);
         }
         under_way.look().map_err(self.failed("read back"))?;
         if !under_way.is_complete() {
-            return Err(SlotError::refused(
-                "pieces of the image are missing, or damaged on the disk",
-            ));
+            return Err(Refusal::ChunksMissing.into());
         }
         self.clear();
-        let Self { image: SystemImage { sha256, .. }, .. } = self;
-        let why = format!("the pieces make an image with the SHA-256 {digest}, not {sha256}");
-        Err(SlotError::Refused(why))
+        Err(Refusal::ChunksDigest { found: digest, expected: self.image.sha256.clone() }.into())
     }
 
     /// Forgets that the image was under way, once its folder is the slot.
@@ -163,14 +154,13 @@ impl<'a> Incoming<'a> {
     }
 
     /// Removes what has come, for want of room, unless the folder is somebody else's by now.
-    fn give_up(&self, file: &File, why: &io::Error) -> SlotError {
+    fn give_up(&self, file: &File, cause: io::Error) -> SlotError {
         match self.lock() {
             Ok(_lock) if self.is_mine(file) => self.clear(),
             Ok(_) => {}
             Err(error) => tracing::warn!("what is left of an image is not removed: {error}"),
         }
-        let spare = self.spare / (1024 * 1024);
-        SlotError::Refused(format!("no room for the image and {spare} MiB beside it: {why}"))
+        SlotError::Refused(Refusal::DiskFull { spare: self.spare, cause })
     }
 
     fn lock(&self) -> Result<File, SlotError> {

@@ -10,7 +10,7 @@ use lockkeeper_core::{images::Here, packages::deb_version};
 use lockkeeper_host::{command::Command, mounts};
 use rustix::system::uname;
 
-use super::{SlotError, Slots, files, room::room};
+use super::{Refusal, SlotError, Slots, files, room::room};
 use crate::storage::{image, tree::Tree};
 
 /// What an initrd has when the machine was made ready before it was made.
@@ -65,17 +65,12 @@ impl Slots {
         }
         let release = release();
         if !has_modules(tree, &release) {
-            let why = format!(
-                "the image has neither a kernel with its modules nor modules for {release}, the kernel \
-                 that runs here"
-            );
-            return Err(SlotError::refused(why));
+            return Err(Refusal::NoKernel { running: release }.into());
         }
         let (kernel, initrd) = self.running(here, &release)?;
         let listed = list(&initrd).await?;
         if !has_script(&listed) {
-            let why = format!("{} knows nothing of slots: update-initramfs -u", initrd.display());
-            return Err(SlotError::refused(why));
+            return Err(Refusal::InitrdWithoutSlots(initrd).into());
         }
         room(partial, length(&kernel)? + length(&initrd)?)?;
         let kernel = copy(&kernel, &partial.join("vmlinuz"))?;
@@ -94,9 +89,7 @@ impl Slots {
         };
         for file in [&kernel, &initrd] {
             if !file.is_file() {
-                let why =
-                    format!("{} of the running kernel is not there: reboot before", file.display());
-                return Err(SlotError::refused(why));
+                return Err(Refusal::KernelFileGone(file.clone()).into());
             }
         }
         Ok((kernel, initrd))
@@ -131,9 +124,7 @@ impl Slots {
         let listed = list(&initrd).await?;
         has_all(&listed, &release, tree, &self.file_systems(partial)?)?;
         if self.starts_from_volume() && !has_lvm(&listed) {
-            let why = "the initrd for the image's kernel has no lvm, which finds this machine's root: \
-                       install lvm2 in the system that runs";
-            return Err(SlotError::refused(why));
+            return Err(Refusal::InitrdWithoutLvm.into());
         }
         let synced = fs::File::open(&initrd).and_then(|file| file.sync_all());
         synced.map_err(SlotError::io("write the initrd to the disk"))?;
@@ -250,8 +241,7 @@ fn has_all(
     match missing {
         None => Ok(()),
         Some(what) => {
-            let why = format!("the initrd for the image's kernel {release} has no {what}");
-            Err(SlotError::refused(why))
+            Err(Refusal::InitrdLacks { release: release.to_owned(), what: what.to_owned() }.into())
         }
     }
 }

@@ -11,17 +11,20 @@ mod kernel;
 pub(crate) mod lab;
 mod obstacles;
 mod on_partition;
+mod refusal;
 mod room;
 mod stage;
 mod trial;
 
-pub use trial::Held;
+pub use self::{obstacles::Obstacle, refusal::Refusal, trial::Held};
 
 use std::{io, path::Path, time::Duration};
 
 use lockkeeper_boot::boot_loader::choices::{Choice, Choices};
 use lockkeeper_config::settings;
-use lockkeeper_core::images::{self, Here, Name, Record, Report, Shown, SlotState, Starter, judge};
+use lockkeeper_core::images::{
+    self, Here, Name, Record, Report, Retry, Shown, SlotRefusal, SlotState, Starter, judge,
+};
 use lockkeeper_host::{
     boot::{self, BootIdError},
     command::CommandError,
@@ -33,14 +36,12 @@ use lockkeeper_systemd::update_link::{self, Whose};
 
 use crate::storage::{Adopted, Place, image};
 
-const NOT_READY: &str = "this machine is not ready for slots: rebootctl slots adopt";
-
 /// A verb that was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum SlotError {
     /// Nothing was done, for this reason.
-    #[error("{0}")]
-    Refused(String),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// A file or folder.
     #[error("cannot {what}")]
     Io {
@@ -66,10 +67,6 @@ pub enum SlotError {
 impl SlotError {
     fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what: what.into(), source }
-    }
-
-    pub(crate) fn refused(why: impl Into<String>) -> Self {
-        Self::Refused(why.into())
     }
 }
 
@@ -116,22 +113,19 @@ impl Slots {
 
     /// Has the boot loader start a slot in the next boot, and in that one only; or notes that a reboot by
     /// kexec is to, for [`load`](Self::load). Without a name: the one slot that was staged and not tried yet.
-    pub fn arm(&self, name: Option<Name>, again: bool) -> Result<String, SlotError> {
+    pub fn arm(&self, name: Option<Name>, retry: Retry) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         let (here, standings, records) = self.all()?;
         let staged = || {
             let mut all = standings.iter().filter(|(_, standing)| *standing == SlotState::Staged);
             all.next().filter(|_| all.next().is_none()).map(|(name, _)| *name)
         };
-        let none = || SlotError::refused("say which slot: not exactly one is staged and untried");
-        let name = name.or_else(staged).ok_or_else(none)?;
+        let name = name.or_else(staged).ok_or(Refusal::WhichSlot)?;
         let both = standings.iter().zip(&records).find(|((known, _), _)| *known == name);
         let Some(((_, standing), Some(record))) = both else {
-            return Err(SlotError::refused(format!("slot {name} is empty")));
+            return Err(Refusal::State(SlotRefusal::Empty(name)).into());
         };
-        let retry = if again { images::Retry::Allow } else { images::Retry::Refuse };
-        images::may_try(name, standing, &here, retry)
-            .map_err(|why| SlotError::Refused(why.to_string()))?;
+        images::may_try(name, standing, &here, retry).map_err(Refusal::State)?;
         self.free_of_trials()?;
         self.forget_plans(&record.image)?;
         self.arm_slot(name, record, &here, self.settings.deadline)?;
@@ -157,7 +151,7 @@ impl Slots {
         // Also one that was good once has a timer.
         let starter = self.starter()?;
         self.place.note_try(name, &here.boot, starter)?;
-        self.mark_good(name, false)?;
+        self.unmark_good(name)?;
         self.undamaged(name, here)?;
         if starter == Starter::BootLoader {
             self.choose(&[(Choice::Once, &self.entry(name))])?;
@@ -174,7 +168,7 @@ impl Slots {
         let _lock = self.lock()?;
         self.free_of_trials()?;
         let here = self.here()?;
-        let name = images::may_confirm(&here).map_err(|why| SlotError::Refused(why.to_string()))?;
+        let name = images::may_confirm(&here).map_err(Refusal::State)?;
         self.keep(name)?;
         self.flush()?;
         Ok(format!("slot {name} is good, and the default from now on"))
@@ -186,7 +180,7 @@ impl Slots {
             self.place.note_default_before(default)?;
         }
         // That stays, whatever comes of the rest: the choice may be written and not read back.
-        self.mark_good(name, true)?;
+        self.place.mark_good(name).map_err(SlotError::io(format!("mark slot {name}")))?;
         self.choose(&[(Choice::Default, &*self.entry(name)), (Choice::Once, "")])?;
         self.place.stop_timer().map_err(SlotError::io("stop the timer"))?;
         match self.place.found(name)?.record {
@@ -199,7 +193,7 @@ impl Slots {
     /// what an older package has put into place.
     pub fn leave(&self) -> Result<String, SlotError> {
         let Some(Adopted { saved_entry: own, .. }) = self.place.adopted()? else {
-            return Err(SlotError::refused(NOT_READY));
+            return Err(Refusal::NotReady.into());
         };
         let _lock = self.alone()?;
         let once = self.here()?.once;
@@ -238,7 +232,7 @@ impl Slots {
     /// Whoever changes anything has a machine that is ready, and is alone.
     fn lock(&self) -> Result<std::fs::File, SlotError> {
         if !self.is_ready()? {
-            return Err(SlotError::refused(NOT_READY));
+            return Err(Refusal::NotReady.into());
         }
         self.alone()
     }
@@ -250,8 +244,7 @@ impl Slots {
         standings: &[(Name, SlotState); 2],
         records: &[Option<Record>; 2],
     ) -> Result<Name, SlotError> {
-        let name =
-            images::writable(standings, here).map_err(|why| SlotError::Refused(why.to_string()))?;
+        let name = images::writable(standings, here).map_err(Refusal::State)?;
         for ((_, standing), record) in standings.iter().zip(records) {
             if let (SlotState::Bad(_), Some(record)) = (standing, record) {
                 self.place.deny(&record.image)?;
@@ -264,8 +257,8 @@ impl Slots {
         self.place.lock().map_err(SlotError::io("be the only one who changes slots"))
     }
 
-    fn mark_good(&self, name: Name, good: bool) -> Result<(), SlotError> {
-        let marked = self.place.mark_good(name, good);
+    fn unmark_good(&self, name: Name) -> Result<(), SlotError> {
+        let marked = self.place.unmark_good(name);
         marked.map_err(SlotError::io(format!("mark slot {name}")))
     }
 
@@ -275,11 +268,10 @@ impl Slots {
         let whose = update_link::look(self.layout.root(), self.layout.state());
         let whose = whose.map_err(SlotError::io("see whether the next boot is for updates"))?;
         if whose != Whose::Nobodys {
-            let why = "the next boot is for updates (/system-update): reboot before";
-            return Err(SlotError::refused(why));
+            return Err(Refusal::OfflineUpdatePending.into());
         }
         if plans::any_under_way(&self.layout)? {
-            return Err(SlotError::refused("an update has begun, and not ended"));
+            return Err(Refusal::UpdateUnderWay.into());
         }
         Ok(())
     }
@@ -288,11 +280,7 @@ impl Slots {
     fn free_of_trials(&self) -> Result<(), SlotError> {
         match plans::system_under_way(&self.layout)? {
             None => Ok(()),
-            Some(id) => {
-                let why =
-                    format!("the update cycle tries plan {}: see rebootctl status", id.short());
-                Err(SlotError::refused(why))
-            }
+            Some(id) => Err(Refusal::TrialUnderWay(id).into()),
         }
     }
 
@@ -333,10 +321,7 @@ impl Slots {
             let digest = image::sha256(&path);
             let digest = digest.map_err(SlotError::io(format!("read {}", path.display())))?;
             if digest != *expected {
-                return Err(SlotError::refused(format!(
-                    "{} is not what was staged",
-                    path.display()
-                )));
+                return Err(Refusal::FileChanged(path).into());
             }
         }
         Ok(())

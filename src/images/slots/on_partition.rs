@@ -15,7 +15,7 @@ use rustix::{
     mount::{MountFlags, UnmountFlags, mount, unmount},
 };
 
-use super::{SlotError, Slots};
+use super::{Refusal, SlotError, Slots};
 use crate::storage::image;
 
 /// Ours on the partition.
@@ -25,7 +25,6 @@ const ENTRIES: &str = "loader/entries";
 const KEY: &str = "zz-lockkeeper";
 /// Left free for what the distribution changes there.
 const SPARE: u64 = 8 * 1024 * 1024;
-const MIB: u64 = 1024 * 1024;
 
 /// systemd-boot's partition, mounted for us alone as long as this is there.
 struct Partition(PathBuf);
@@ -47,9 +46,7 @@ impl Drop for Partition {
 impl Slots {
     fn partition(&self) -> Result<Partition, SlotError> {
         let device = boot_loader::partition(&self.layout);
-        let device = device.ok_or_else(|| {
-            SlotError::refused("systemd-boot has not said which partition is its own")
-        })?;
+        let device = device.ok_or(Refusal::NoPartition)?;
         let place = self.place.own_partition();
         let failed = || SlotError::io(format!("mount {}", device.display()));
         fs::create_dir_all(&place).map_err(failed())?;
@@ -73,20 +70,14 @@ impl Slots {
         let free = statvfs(&partition.0).map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
         let free = free.map_err(|error| failed("look at")(error.into()))?;
         if free < needed {
-            return Err(SlotError::refused(format!(
-                "systemd-boot's partition has {} MiB left, and slot {name} takes {}",
-                free / MIB,
-                needed / MIB
-            )));
+            return Err(Refusal::PartitionFull { slot: name, need: needed, free }.into());
         }
         fs::create_dir_all(&folder).map_err(failed("write to"))?;
         for (file, digest) in files {
             if image::copy(&slot.join(file), &folder.join(file)).map_err(failed("write to"))?
                 != *digest
             {
-                return Err(SlotError::refused(format!(
-                    "{file} of slot {name} is not what was staged"
-                )));
+                return Err(Refusal::CopyChanged { file, slot: name }.into());
             }
         }
         let started = fs::read_to_string(self.layout.at("proc/cmdline"));
@@ -100,8 +91,7 @@ impl Slots {
             .map_err(failed("write to"))?;
         if boot_loader::first_entry(&entries).is_none_or(|first| Name::of_entry(&first).is_some()) {
             remove(&entries.join(&entry)).map_err(failed("write to"))?;
-            let why = "the machine's own system is not the first in systemd-boot's menu: its entries have no sort-key";
-            return Err(SlotError::refused(why));
+            return Err(Refusal::NotFirstInMenu.into());
         }
         partition.flush().map_err(failed("write to"))
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::SlotError;
+use super::{Refusal, SlotError};
 use crate::storage::free;
 
 /// Left free on the file system, for what the slot writes and for the machine itself.
@@ -13,9 +13,7 @@ pub(super) fn room(folder: &Path, bytes: u64) -> Result<(), SlotError> {
     let need = SPARE + bytes;
     let free = free(folder).map_err(SlotError::io("see how much room there is"))?;
     if free < need {
-        let mib = |bytes: u64| bytes / (1024 * 1024);
-        let why = format!("{} MiB are needed for a slot, and {} MiB free", mib(need), mib(free));
-        return Err(SlotError::refused(why));
+        return Err(Refusal::NoRoomForSlot { need, free }.into());
     }
     Ok(())
 }

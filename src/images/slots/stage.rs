@@ -3,11 +3,11 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::images::{Here, Name, Record};
+use lockkeeper_core::images::{Here, Name, Record, Retry};
 use lockkeeper_host::state_file;
 
 use super::{
-    SlotError, Slots, carry,
+    Refusal, SlotError, Slots, carry,
     kernel::{Start, length},
     room::room,
 };
@@ -17,17 +17,21 @@ use crate::storage::{image, tree::Tree};
 const NEEDED: [&str; 3] = ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
 
 impl Slots {
-    /// Stages an EROFS file with this SHA-256 (hex). `again`: also one that was bad.
-    pub async fn stage(&self, file: &Path, sha256: &str, again: bool) -> Result<String, SlotError> {
+    /// Stages an EROFS file with this SHA-256 (hex).
+    pub async fn stage(
+        &self,
+        file: &Path,
+        sha256: &str,
+        retry: Retry,
+    ) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         self.free_of_trials()?;
         self.is_up_to_date()?;
         let (here, standings, records) = self.all()?;
         let name = self.vacant(&here, &standings, &records)?;
         let sha256 = sha256.to_ascii_lowercase();
-        if !again && self.place.is_denied(&sha256)? {
-            let why = "this image was tried, and was bad; --again stages it all the same";
-            return Err(SlotError::refused(why));
+        if retry == Retry::Refuse && self.place.is_denied(&sha256)? {
+            return Err(Refusal::Denied.into());
         }
         room(&self.place.home(name), length(file)?)?;
         let failed =
@@ -37,8 +41,9 @@ impl Slots {
         let digest = copied.map_err(SlotError::io(format!("copy {}", file.display())))?;
         if digest != sha256 {
             self.place.begin(name).map_err(failed("empty"))?;
-            let why = format!("{} has the SHA-256 {digest}, not {sha256}", file.display());
-            return Err(SlotError::refused(why));
+            return Err(
+                Refusal::FileDigest { file: file.into(), found: digest, expected: sha256 }.into()
+            );
         }
         self.complete(name, digest, &here).await
     }
@@ -102,7 +107,7 @@ impl Slots {
 fn fits(tree: &Tree) -> Result<String, SlotError> {
     let missing = NEEDED.into_iter().find(|path| !tree.has(path));
     if let Some(path) = missing {
-        return Err(SlotError::refused(format!("the image has no {path}")));
+        return Err(Refusal::ImageLacks(path).into());
     }
     let text =
         tree.read("/usr/lib/os-release").map_err(SlotError::io("read the image's os-release"))?;

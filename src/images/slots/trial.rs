@@ -8,7 +8,7 @@ use lockkeeper_core::images::{Name, Record, SlotState};
 use lockkeeper_host::layout::EXECUTOR_STATE;
 use lockkeeper_packages::plans::{self, Way};
 
-use super::{SlotError, Slots};
+use super::{Refusal, SlotError, Slots};
 
 /// A slot that an image lies in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,27 +58,22 @@ impl Slots {
     }
 
     /// Why the cycle cannot have an image tried, as far as can be seen without a change.
-    pub fn against(&self, image: &str) -> Result<Option<String>, SlotError> {
+    pub fn against(&self, image: &str) -> Result<Option<Refusal>, SlotError> {
         if !self.is_ready()? {
-            return Ok(Some(super::NOT_READY.to_owned()));
+            return Ok(Some(Refusal::NotReady));
         }
         let Some(held) = self.held(image)? else {
-            return Ok(Some("its image is in no slot".to_owned()));
+            return Ok(Some(Refusal::NotInSlot));
         };
         if !held.may_be_tried() {
-            let word = held.standing.word();
-            return Ok(Some(format!("slot {}, where its image is, is {word}", held.name)));
+            return Ok(Some(Refusal::NotTriable { slot: held.name, state: held.standing.word() }));
         }
         let once = self.here()?.once.filter(|other| *other != held.name);
         if let Some(other) = once {
-            return Ok(Some(format!(
-                "slot {other} is tried in the next boot: rebootctl slots leave"
-            )));
+            return Ok(Some(Refusal::OtherSlotArmed(other)));
         }
         if !self.remembers_for_all()? {
-            let why = "the slot that runs was staged by an earlier version: rebootctl slots leave, reboot, \
-                       and stage it again before";
-            return Ok(Some(why.to_owned()));
+            return Ok(Some(Refusal::StagedByOlderVersion));
         }
         match self.free_of_updates().and_then(|()| self.is_up_to_date()) {
             Err(SlotError::Refused(why)) => Ok(Some(why)),
@@ -102,8 +97,8 @@ impl Slots {
         Ok(look(self.layout.state())? == look(&own)?)
     }
 
-    /// Why packages must not be changed now: a slot is tried by the next boot, or is not confirmed.
-    pub fn against_packages(&self) -> Result<Option<String>, SlotError> {
+    /// The slot that the next boot tries, or that runs unconfirmed, with the word for its state.
+    pub(crate) fn on_trial(&self) -> Result<Option<(Name, &'static str)>, SlotError> {
         if self.place.adopted()?.is_none() {
             return Ok(None);
         }
@@ -112,7 +107,7 @@ impl Slots {
             matches!(standing, SlotState::Armed | SlotState::Trying)
         };
         let found = standings.iter().find(busy);
-        Ok(found.map(|(name, standing)| format!("slot {name} is {}", standing.word())))
+        Ok(found.map(|(name, standing)| (*name, standing.word())))
     }
 
     /// Leaves a slot to the update cycle, which tries it as it installs updates. Without a name: the one
@@ -128,8 +123,7 @@ impl Slots {
             .filter(|((known, _), _)| name.is_none_or(|name| name == *known))
             .collect();
         let [((name, _), Some(record))] = &staged[..] else {
-            let why = "not exactly one such slot is staged and untried";
-            return Err(SlotError::refused(why));
+            return Err(Refusal::NothingToOffer.into());
         };
         self.place.offer(Some(&record.image))?;
         self.flush()?;
@@ -167,8 +161,7 @@ impl Slots {
         if let Some(why) = self.against(image)? {
             return Err(SlotError::Refused(why));
         }
-        let gone = || SlotError::refused("its image is in no slot");
-        let (held, record) = self.with_record(image)?.ok_or_else(gone)?;
+        let (held, record) = self.with_record(image)?.ok_or(Refusal::NotInSlot)?;
         self.arm_slot(held.name, &record, &self.here()?, self.settings.deadline + more)?;
         Ok(format!("the next boot tries slot {}", held.name))
     }
@@ -210,7 +203,7 @@ impl Slots {
     pub(crate) fn keep_image(&self, image: &str) -> Result<String, SlotError> {
         let _lock = self.wait()?;
         let held = self.held(image)?.filter(|held| held.runs);
-        let held = held.ok_or_else(|| SlotError::refused("another system runs"))?;
+        let held = held.ok_or(Refusal::NotRunning)?;
         self.keep(held.name)?;
         self.flush()?;
         Ok(format!("slot {} is good, and the default from now on", held.name))
@@ -230,7 +223,7 @@ impl Slots {
                 let entry = before.unwrap_or(adopted.saved_entry);
                 self.choose(&[(Choice::Default, &*entry)])?;
             }
-            self.mark_good(held.name, false)?;
+            self.unmark_good(held.name)?;
         }
         self.forget_offer(image)?;
         self.flush()?;
@@ -285,6 +278,7 @@ impl Slots {
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::images::Retry;
     use lockkeeper_core::images::Starter;
 
     use super::{super::lab::Lab, *};
@@ -334,7 +328,7 @@ mod tests {
         lab.slots().try_image(&aa, MORE).unwrap();
         lab.boots(Some(Name::A));
         // A confirmation that was cut off.
-        lab.place().mark_good(Name::A, true).unwrap();
+        lab.place().mark_good(Name::A).unwrap();
         lab.slots().keep_image(&aa).unwrap();
         lab.slots().give_up(&aa).unwrap();
         assert_eq!(lab.slots().look().unwrap().default, None);
@@ -400,7 +394,7 @@ mod tests {
         let (lab, aa) = lab();
         lab.slots().offer(None).unwrap();
         assert!(lab.slots().is_offered(&aa).unwrap());
-        lab.slots().arm(None, false).unwrap();
+        lab.slots().arm(None, Retry::Refuse).unwrap();
         lab.boots(Some(Name::A));
         lab.slots().confirm().unwrap();
         assert!(!lab.slots().is_offered(&aa).unwrap(), "by hand");
@@ -413,8 +407,8 @@ mod tests {
     fn a_slot_that_another_was_armed_after_was_not_tried() {
         let (lab, aa) = lab();
         lab.stage(Name::B, "b");
-        lab.slots().arm(Some(Name::A), false).unwrap();
-        lab.slots().arm(Some(Name::B), false).unwrap();
+        lab.slots().arm(Some(Name::A), Retry::Refuse).unwrap();
+        lab.slots().arm(Some(Name::B), Retry::Refuse).unwrap();
         assert_eq!(standing(&lab, &aa), SlotState::Staged);
         lab.boots(Some(Name::B));
         assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "of whatever boot");
@@ -427,12 +421,12 @@ mod tests {
         let boot = lab.slots().here().unwrap().boot;
         lab.place().note_try(Name::B, &boot, Starter::BootLoader).unwrap();
         lab.place().choices().set(&[(Choice::Once, &Name::B.entry())]).unwrap();
-        assert!(lab.slots().against(&aa).unwrap().unwrap().contains("slot b is tried"));
+        assert!(lab.slots().against(&aa).unwrap().unwrap().to_string().contains("slot b is tried"));
         lab.slots().take_back(&aa).unwrap();
         assert_eq!(lab.slots().here().unwrap().once, Some(Name::B));
         lab.slots().take_back(&bb).unwrap();
         assert_eq!(lab.slots().here().unwrap().once, None);
-        assert_eq!(lab.slots().against(&aa).unwrap(), None);
-        assert!(lab.slots().against("cc").unwrap().unwrap().contains("in no slot"));
+        assert!(lab.slots().against(&aa).unwrap().is_none());
+        assert!(lab.slots().against("cc").unwrap().unwrap().to_string().contains("in no slot"));
     }
 }

@@ -245,12 +245,14 @@ impl Place {
         state_file::write(&folder.join("tried.json"), &note)
     }
 
-    /// Writes down that a slot is good, or takes that back.
-    pub(crate) fn mark_good(&self, name: Name, good: bool) -> io::Result<()> {
+    /// Writes down that a slot is good.
+    pub(crate) fn mark_good(&self, name: Name) -> io::Result<()> {
+        state_file::replace(&self.folder(name).join("good"), b"", 0o600)
+    }
+
+    /// Removes that mark, durably.
+    pub(crate) fn unmark_good(&self, name: Name) -> io::Result<()> {
         let mark = self.folder(name).join("good");
-        if good {
-            return state_file::replace(&mark, b"", 0o600);
-        }
         match fs::remove_file(&mark) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             // Also where it was removed before: that may not have reached the disk.
@@ -459,10 +461,10 @@ mod tests {
         fs::write(place.folder(Name::A).join("trail"), "begun\nentered\n").unwrap();
         fs::write(place.run.join("entered"), "a\n").unwrap();
         assert_eq!(standing(&place, "2"), SlotState::Trying);
-        place.mark_good(Name::A, true).unwrap();
+        place.mark_good(Name::A).unwrap();
         assert_eq!(standing(&place, "2"), SlotState::Good);
-        place.mark_good(Name::A, false).unwrap();
-        place.mark_good(Name::A, false).unwrap();
+        place.unmark_good(Name::A).unwrap();
+        place.unmark_good(Name::A).unwrap();
         fs::remove_file(place.run.join("entered")).unwrap();
         assert!(matches!(standing(&place, "3"), SlotState::Bad(_)));
         stage(&place, "y");

@@ -12,9 +12,10 @@ use etcd_client::ConnectOptions;
 use lockkeeper_config::settings::Etcd;
 
 use super::{
+    access_error::{AccessError, FileProblem},
     certificates::{Certificates, of, read},
     failure::{Failure, Kind},
-    tls,
+    tls::{self, TlsProblem},
 };
 
 /// Pings on a connection that has calls under way: silent peers are found within 13 s.
@@ -22,6 +23,13 @@ use super::{
 const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
 /// A member that does not take the connection within this is skipped.
 const CONNECT: Duration = Duration::from_secs(2);
+
+/// Whether a member that sees no leader is to refuse requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NeedsLeader {
+    Yes,
+    No,
+}
 
 /// Where etcd is, and how to get in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,14 +77,17 @@ impl Access {
         Self { user: None, password_file: None, ..self.clone() }
     }
 
-    /// The options of a connection to `url`, from the files as they are now. `led`: only while the
-    /// member there sees a leader.
-    pub(super) fn options(&self, url: &str, led: bool) -> Result<ConnectOptions, Failure> {
-        self.check().map_err(Failure::ours)?;
+    /// The options of a connection to `url`, from the files as they are now.
+    pub(super) fn options(
+        &self,
+        url: &str,
+        leader: NeedsLeader,
+    ) -> Result<ConnectOptions, Failure> {
+        self.check()?;
         let limit = CONNECT.min(self.timeout / 2);
         let options = ConnectOptions::new()
             // A member cut off from the others must say so rather than serve a watch that is stale.
-            .with_require_leader(led)
+            .with_require_leader(leader == NeedsLeader::Yes)
             // Before the deadline: a call that never left is not one of unknown outcome.
             .with_connect_timeout(limit)
             .with_keep_alive(PING.0, PING.1)
@@ -94,9 +105,7 @@ impl Access {
         // A member that advertises http beside https endpoints does not get the password in clear.
         let in_clear = self.ca_file.is_some() && scheme(url) == Some(Scheme::Http);
         match (&self.user, &self.password_file) {
-            (Some(user), Some(file)) if !in_clear => {
-                Ok(options.with_user(user, password(file).map_err(Failure::ours)?))
-            }
+            (Some(user), Some(file)) if !in_clear => Ok(options.with_user(user, password(file)?)),
             _ => Ok(options),
         }
     }
@@ -105,10 +114,10 @@ impl Access {
     ///
     /// # Errors
     /// What does not go together, and what to do.
-    pub fn goes_with(&self, url: &str) -> Result<(), String> {
+    pub fn goes_with(&self, url: &str) -> Result<(), AccessError> {
         self.check()?;
         if scheme(url) == Some(Scheme::Https) {
-            self.certificates(url).map_err(|failure| failure.what)?;
+            self.certificates(url)?;
         }
         Ok(())
     }
@@ -117,48 +126,43 @@ impl Access {
     ///
     /// # Errors
     /// When the password's file cannot be used.
-    pub fn login(&self) -> Result<Option<(String, String)>, String> {
+    pub fn login(&self) -> Result<Option<(String, String)>, AccessError> {
         let both = self.user.as_ref().zip(self.password_file.as_ref());
         both.map(|(user, file)| Ok((user.clone(), password(file)?))).transpose()
     }
 
     /// What does not go together, and what to do.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), AccessError> {
         let schemes: Vec<_> = self.endpoints.iter().filter_map(|url| scheme(url)).collect();
         if schemes.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err("some endpoints of etcd are http and some https: use one of them".into());
+            return Err(AccessError::MixedSchemes);
         }
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err("a client certificate and its key go together: give both or none".into());
+            return Err(AccessError::HalfIdentity);
         }
         if self.user.is_some() != self.password_file.is_some() {
-            return Err("a user and a password file go together: give both or none".into());
+            return Err(AccessError::HalfLogin);
         }
         let files = self.ca_file.is_some() || self.cert_file.is_some();
         if files && schemes.first() == Some(&Scheme::Http) {
-            return Err("certificates are of no use with http endpoints: write https://".into());
+            return Err(AccessError::CertificatesWithHttp);
         }
         Ok(())
     }
 
     /// What is shown and asked for at `url`, from the files as they are now.
-    fn certificates(&self, url: &str) -> Result<Certificates, Failure> {
+    fn certificates(&self, url: &str) -> Result<Certificates, AccessError> {
         let Some(ca) = &self.ca_file else {
-            let why = "https needs the certificate of the CA that signed etcd's: \
-                       set etcd.ca_file, or give --cacert";
-            return Err(Failure::new(Kind::Ours, url, why));
+            return Err(AccessError::NoCa { url: url.to_owned() });
         };
         Certificates::read(ca, self.cert_file.as_deref().zip(self.key_file.as_deref()))
-            .map_err(Failure::ours)
     }
 
     /// Why a connection to `url` that was made and then closed came to nothing, if TLS is the reason.
-    pub(super) async fn diagnose(&self, url: &str) -> Option<String> {
+    pub(super) async fn diagnose(&self, url: &str) -> Option<TlsProblem> {
         match scheme(url)? {
             Scheme::Https => tls::diagnose(url, self.certificates(url).ok()?.config().ok()?).await,
-            Scheme::Http => {
-                tls::is_spoken(url).await.then(|| "it speaks TLS: write https://".into())
-            }
+            Scheme::Http => tls::is_spoken(url).await.then_some(TlsProblem::Unexpected),
         }
     }
 }
@@ -176,13 +180,14 @@ fn scheme(url: &str) -> Option<Scheme> {
     url.starts_with("https://").then_some(Scheme::Https)
 }
 
-fn password(path: &Path) -> Result<String, String> {
+fn password(path: &Path) -> Result<String, AccessError> {
     let what = "password file";
-    let text = String::from_utf8(read(what, path)?).map_err(|_| of(what, path, "not UTF-8"))?;
+    let text =
+        String::from_utf8(read(what, path)?).map_err(|_| of(what, path, FileProblem::NotUtf8))?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() || line.contains('\n') {
-        return Err(of(what, path, "it must hold the password, on one line"));
+        return Err(of(what, path, FileProblem::NotOneLine));
     }
     Ok(line.to_owned())
 }

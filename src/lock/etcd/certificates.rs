@@ -11,6 +11,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier};
 
+use super::access_error::{AccessError, FileProblem};
+
 /// What a TLS connection rests on. The texts are for the client library, which takes no other form.
 pub(super) struct Certificates {
     ca: Vec<u8>,
@@ -28,20 +30,21 @@ struct Own {
 
 impl Certificates {
     /// Reads the CA's certificates, and our certificate with its key. Errors name the file.
-    pub(super) fn read(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, String> {
+    pub(super) fn read(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, AccessError> {
         let what = "CA file";
         let text = read(what, ca)?;
         let mut roots = RootCertStore::empty();
         for authority in certificates(what, ca, &text)? {
-            let bad = |cause| of(what, ca, &format!("a certificate in it is bad ({cause})"));
+            let bad = |cause| of(what, ca, FileProblem::BadCertificate(cause));
             roots.add(authority).map_err(bad)?;
         }
         let certificates = Self { ca: text, roots, own: None };
         let Some((cert, key)) = own else { return Ok(certificates) };
         let certificates = Self { own: Some(Own::read(cert, key)?), ..certificates };
-        certificates.config().map(|_| certificates).map_err(|cause| {
-            let (cert, key) = (cert.display(), key.display());
-            format!("client certificate {cert} and key {key} do not go together ({cause})")
+        certificates.config().map(|_| certificates).map_err(|cause| AccessError::KeyMismatch {
+            cert: cert.into(),
+            key: key.into(),
+            cause: Box::new(cause),
         })
     }
 
@@ -65,11 +68,11 @@ impl Certificates {
 }
 
 impl Own {
-    fn read(cert: &Path, key: &Path) -> Result<Self, String> {
+    fn read(cert: &Path, key: &Path) -> Result<Self, AccessError> {
         let (text, secret_text) = (read("client certificate", cert)?, read("key file", key)?);
         let chain = certificates("client certificate", cert, &text)?;
         let secret = PrivateKeyDer::from_pem_slice(&secret_text)
-            .map_err(|_| of("key file", key, "no private key in it (PEM, not encrypted)"))?;
+            .map_err(|_| of("key file", key, FileProblem::NoKey))?;
         Ok(Self { cert: text, key: secret_text, chain, secret })
     }
 }
@@ -82,31 +85,28 @@ pub(super) fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Er
 
 /// The certificates in `pem`; at least one.
 fn certificates(
-    what: &str,
+    what: &'static str,
     path: &Path,
     pem: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, String> {
+) -> Result<Vec<CertificateDer<'static>>, AccessError> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|cause| of(what, path, &format!("not PEM ({cause})")))?;
+    let found = found.map_err(|cause| of(what, path, FileProblem::NotPem(cause)))?;
     if found.is_empty() {
-        return Err(of(what, path, "no certificate in it (PEM)"));
+        return Err(of(what, path, FileProblem::NoCertificate));
     }
     Ok(found)
 }
 
 /// The content of a file that is `what` to us.
-pub(super) fn read(what: &str, path: &Path) -> Result<Vec<u8>, String> {
+pub(super) fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, AccessError> {
     fs::read(path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => of(what, path, "no such file"),
-        ErrorKind::PermissionDenied => {
-            of(what, path, "permission denied: for the agent, `chown root:lockkeeper` and `chmod 640` it; for the hub, \
-             the group is lockkeeper-hub")
-        }
-        _ => of(what, path, &format!("cannot be read ({error})")),
+        ErrorKind::NotFound => of(what, path, FileProblem::Missing),
+        ErrorKind::PermissionDenied => of(what, path, FileProblem::Denied),
+        _ => of(what, path, FileProblem::Unreadable(error)),
     })
 }
 
 /// A problem with a file.
-pub(super) fn of(what: &str, path: &Path, problem: &str) -> String {
-    format!("{what} {}: {problem}", path.display())
+pub(super) fn of(role: &'static str, path: &Path, problem: FileProblem) -> AccessError {
+    AccessError::File { role, path: path.into(), problem }
 }

@@ -14,7 +14,7 @@ use etcd_client::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::access::Access;
+use super::access::{Access, NeedsLeader};
 use super::failure::{Failure, Kind, is_broken, is_without_users};
 
 /// What a call does, and so what may be done when its outcome is unknown.
@@ -47,8 +47,7 @@ pub(super) struct Pool {
 
 struct Member {
     url: String,
-    /// Let it refuse to answer while it sees no leader.
-    led: bool,
+    leader: NeedsLeader,
     client: Mutex<Option<Client>>,
 }
 
@@ -63,7 +62,11 @@ impl Pool {
     pub(super) fn new(access: &Access) -> Self {
         Self {
             access: Arc::new(access.clone()),
-            members: access.endpoints.iter().map(|url| Member::new(url, true)).collect(),
+            members: access
+                .endpoints
+                .iter()
+                .map(|url| Member::new(url, NeedsLeader::Yes))
+                .collect(),
             preferred: Arc::default(),
         }
     }
@@ -182,7 +185,7 @@ impl Pool {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
-        match self.unnamed(url, deadline, false, &op).await {
+        match self.unnamed(url, deadline, NeedsLeader::No, &op).await {
             Err(failure)
                 if self.has_user() && matches!(failure.kind, Kind::Denied | Kind::Stranger) =>
             {
@@ -192,12 +195,12 @@ impl Pool {
         }
     }
 
-    /// The same without ever naming a user. `led`: a member that sees no leader says just that.
+    /// The same without ever naming a user.
     pub(super) async fn unnamed<T, F, Fut>(
         &self,
         url: &str,
         deadline: Duration,
-        led: bool,
+        leader: NeedsLeader,
         op: F,
     ) -> Result<T, Failure>
     where
@@ -205,7 +208,7 @@ impl Pool {
         Fut: Future<Output = Result<T, Error>>,
     {
         let access = Access { timeout: deadline, ..self.access.anonymous() };
-        Box::pin(Member::new(url, led).attempt(&access, Call::Read, &op)).await
+        Box::pin(Member::new(url, leader).attempt(&access, Call::Read, &op)).await
     }
 
     /// The same as our user, if we have one.
@@ -220,7 +223,7 @@ impl Pool {
         Fut: Future<Output = Result<T, Error>>,
     {
         let access = Access { timeout: deadline, ..(*self.access).clone() };
-        Box::pin(Member::new(url, false).attempt(&access, Call::Read, &op)).await
+        Box::pin(Member::new(url, NeedsLeader::No).attempt(&access, Call::Read, &op)).await
     }
 
     /// Whether we have a name to give, beyond that in a certificate.
@@ -273,8 +276,8 @@ impl Pool {
 }
 
 impl Member {
-    fn new(url: &str, led: bool) -> Self {
-        Self { url: url.to_owned(), led, client: Mutex::new(None) }
+    fn new(url: &str, leader: NeedsLeader) -> Self {
+        Self { url: url.to_owned(), leader, client: Mutex::new(None) }
     }
 
     /// One call, on the connection there is or on a new one. Where the connection is what is wrong
@@ -300,7 +303,7 @@ impl Member {
         match outcome {
             Err(failure) if failure.closed && call.may_go_on(failure.kind) => {
                 Err(match access.diagnose(&self.url).await {
-                    Some(why) => Failure::new(Kind::Untrusted, &self.url, &why),
+                    Some(why) => Failure::new(Kind::Untrusted, &self.url, &why.to_string()),
                     None => failure,
                 })
             }
@@ -334,7 +337,7 @@ impl Member {
     /// A new client of this endpoint; with a user, it is known to etcd by then. Whatever fails here,
     /// the call has not been sent.
     async fn connect(&self, access: &Access, until: Instant) -> Result<Client, Failure> {
-        let client = match timeout_at(until, connect(&self.url, self.led, access)).await {
+        let client = match timeout_at(until, connect(&self.url, self.leader, access)).await {
             Ok(client) => client?,
             Err(_late) => {
                 let late = Failure::late(&self.url, access.timeout);
@@ -364,15 +367,15 @@ fn after(prefix: &str) -> Vec<u8> {
 }
 
 /// A client of one endpoint. Without a user it does not connect yet.
-async fn connect(url: &str, led: bool, access: &Access) -> Result<Client, Failure> {
-    let refused = match Client::connect([url], Some(access.options(url, led)?)).await {
+async fn connect(url: &str, leader: NeedsLeader, access: &Access) -> Result<Client, Failure> {
+    let refused = match Client::connect([url], Some(access.options(url, leader)?)).await {
         Ok(client) => return Ok(client),
         Err(error) => error,
     };
     if is_without_users(&refused) {
         // Users are often made before they are asked for; then etcd says so, and we name ours.
         tracing::debug!(url, "etcd has no users: going on without ours");
-        return Box::pin(connect(url, led, &access.anonymous())).await;
+        return Box::pin(connect(url, leader, &access.anonymous())).await;
     }
     let failure = Failure::of(url, &refused);
     let kind = if failure.kind == Kind::Unknown { Kind::NotSent } else { failure.kind };

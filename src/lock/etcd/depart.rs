@@ -85,14 +85,15 @@ impl EtcdStore {
 }
 
 impl EtcdStore {
-    pub(super) fn doubt(&self, group: &str, node: &str, doubtful: bool) {
+    /// Notes that an admission of `node` may still land, until [`Self::clear_doubt`].
+    pub(super) fn doubt(&self, group: &str, node: &str) {
         let mut in_doubt = self.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
-        let poller = (group.to_owned(), node.to_owned());
-        if doubtful {
-            in_doubt.insert(poller);
-        } else {
-            in_doubt.remove(&poller);
-        }
+        in_doubt.insert((group.to_owned(), node.to_owned()));
+    }
+
+    pub(super) fn clear_doubt(&self, group: &str, node: &str) {
+        let mut in_doubt = self.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
+        in_doubt.remove(&(group.to_owned(), node.to_owned()));
     }
 
     /// Voids an admission in doubt that has not landed yet: the semaphore is put again as it is, and
@@ -108,7 +109,7 @@ impl EtcdStore {
         let put = TxnOp::put(key, encode(&slots)?, None);
         // If it has changed meanwhile, that does as well.
         self.pool.txn(Call::Write, Txn::new().when([unchanged]).and_then([put])).await?;
-        self.doubt(group, node, false);
+        self.clear_doubt(group, node);
         Ok(())
     }
 }

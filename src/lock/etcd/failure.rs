@@ -10,7 +10,7 @@ use std::{
 use etcd_client::Error;
 use tonic::{Code, Status};
 
-use super::tls;
+use super::{access_error::AccessError, tls};
 use crate::error::StoreError;
 
 /// A failed call to one endpoint, or to all of them.
@@ -57,11 +57,6 @@ impl Kind {
 impl Failure {
     pub(super) fn new(kind: Kind, url: &str, cause: &str) -> Self {
         Self { kind, what: format!("{url}: {cause}"), closed: false, answered: false }
-    }
-
-    /// Something on our side is wrong, whatever the endpoint.
-    pub(super) fn ours(what: String) -> Self {
-        Self { kind: Kind::Ours, what, closed: false, answered: false }
     }
 
     /// Whether etcd gave this answer.
@@ -114,6 +109,12 @@ impl Failure {
             let _ = write!(what, "{gap}{}", failure.what);
         }
         Self { kind, what, closed: false, answered: failures.iter().any(|f| f.answered) }
+    }
+}
+
+impl From<AccessError> for Failure {
+    fn from(error: AccessError) -> Self {
+        Self { kind: Kind::Ours, what: error.to_string(), closed: false, answered: false }
     }
 }
 
@@ -222,7 +223,7 @@ fn turned_away(said: &str) -> bool {
 
 fn of_transport(status: &Status, error: &(dyn StdError + 'static)) -> (Kind, String) {
     if let Some(why) = chain(error).find_map(tls::refusal) {
-        return (Kind::Untrusted, why);
+        return (Kind::Untrusted, why.to_string());
     }
     let mut cause = root_cause(error);
     if cause.contains("HTTP/2 was not negotiated") {

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use lockkeeper_core::lock::quorum::{Alarm, Leader, Status};
 
 use super::{
+    access::NeedsLeader,
     client::Pool,
     failure::{DENIED, Failure, LEARNER, NO_LEADER},
     place::DEADLINE,
@@ -45,13 +46,13 @@ pub(super) async fn ask<'a>(
 
 /// How the member behind `url` is. An error says that it does not answer, or that something else does.
 async fn hear(pool: &Pool, url: &str, key: &str) -> Result<Heard, Failure> {
-    match pool.unnamed(url, DEADLINE, false, status).await {
+    match pool.unnamed(url, DEADLINE, NeedsLeader::No, status).await {
         Ok(said) => return Ok(Heard::of(&said)),
         Err(failure) if !failure.answered => return Err(failure),
         Err(_) => {}
     }
     // A login takes a quorum, so first what takes none.
-    if let Err(cut_off) = pool.unnamed(url, DEADLINE, true, status).await
+    if let Err(cut_off) = pool.unnamed(url, DEADLINE, NeedsLeader::Yes, status).await
         && cut_off.says(NO_LEADER)
     {
         return Ok(Heard::little(Leader::None, None));

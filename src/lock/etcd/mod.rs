@@ -14,6 +14,10 @@ use etcd_client::{
 };
 
 pub use self::access::Access;
+pub use self::{
+    access_error::{AccessError, FileProblem},
+    quorum::QuorumError,
+};
 use lockkeeper_core::lock::{
     change::Change,
     history::{Entry, What},
@@ -36,6 +40,7 @@ use self::{
 use super::{error::StoreError, stored::Token};
 
 mod access;
+mod access_error;
 mod admitted;
 mod alive;
 mod backoff;

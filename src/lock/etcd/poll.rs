@@ -116,10 +116,10 @@ impl Poller<'_> {
                 let nobody = Compare::create_revision(queue, CompareOp::Equal, 0).with_prefix();
                 let next = [(self.group().to_owned(), slots)].into();
                 let node = &self.claim.node;
-                self.store.doubt(self.group(), node, true);
+                self.store.doubt(self.group(), node);
                 let entered = self.enter(look, next, vec![nobody]).await;
                 if entered.is_ok() {
-                    self.store.doubt(self.group(), node, false);
+                    self.store.clear_doubt(self.group(), node);
                 }
                 entered
             }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error, RootCertStore,
+    AlertDescription, CertificateError, ClientConfig, Error, PeerIncompatible, RootCertStore,
 };
 
 use super::certificates;
@@ -19,11 +19,28 @@ use super::certificates;
 /// How long a peer is listened to that has nothing against us.
 const LISTEN: Duration = Duration::from_secs(1);
 
+/// Why a TLS handshake with etcd failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsProblem {
+    #[error("it speaks TLS: write https://")]
+    Unexpected,
+    #[error("what answers does not speak TLS: is it http://?")]
+    NotSpoken,
+    #[error("what answers is not etcd (no HTTP/2)")]
+    NoHttp2,
+    #[error("no common way to speak TLS ({0:?})")]
+    Incompatible(PeerIncompatible),
+    #[error("{}", theirs(.0))]
+    Certificate(CertificateError),
+    #[error("{meaning} (TLS alert {alert:?})")]
+    Alert { alert: AlertDescription, meaning: &'static str },
+}
+
 /// Why the peer at `url` closed a connection with `config`, if a certificate or TLS itself is the
 /// reason. In TLS 1.3 a server judges our certificate when we take the handshake for done, and the
 /// HTTP/2 below the client library drops what it says then. So listen to it once more, saying
 /// nothing.
-pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<String> {
+pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<TlsProblem> {
     let error = timeout(LISTEN, listen(url, config)).await.ok()??;
     refusal(&error)
 }
@@ -50,17 +67,17 @@ async fn listen(url: &str, mut config: ClientConfig) -> Option<io::Error> {
     }
 }
 
-const NO_TLS: &str = "what answers does not speak TLS: is it http://?";
-
 /// What is wrong with a certificate or with who speaks TLS, if `error` says that. Then nothing of
 /// what was asked has been done: the peer never came to read it.
-pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<String> {
+pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
     match of_rustls(error)? {
-        Error::InvalidCertificate(why) => Some(theirs(why)),
+        Error::InvalidCertificate(why) => Some(TlsProblem::Certificate(why.clone())),
         Error::AlertReceived(alert) => ours(*alert),
-        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => Some(NO_TLS.to_owned()),
-        Error::PeerIncompatible(why) => Some(format!("no common way to speak TLS ({why:?})")),
-        Error::NoApplicationProtocol => Some("what answers is not etcd (no HTTP/2)".to_owned()),
+        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => {
+            Some(TlsProblem::NotSpoken)
+        }
+        Error::PeerIncompatible(why) => Some(TlsProblem::Incompatible(why.clone())),
+        Error::NoApplicationProtocol => Some(TlsProblem::NoHttp2),
         _ => None,
     }
 }
@@ -94,7 +111,7 @@ fn theirs(why: &CertificateError) -> String {
 }
 
 /// An alert about certificates can only come before the peer has read anything of ours.
-fn ours(alert: AlertDescription) -> Option<String> {
+fn ours(alert: AlertDescription) -> Option<TlsProblem> {
     let why = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
             "it wants a client certificate"
@@ -113,5 +130,5 @@ fn ours(alert: AlertDescription) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("{why} (TLS alert {alert:?})"))
+    Some(TlsProblem::Alert { alert, meaning: why })
 }

@@ -132,26 +132,40 @@ pub struct Problem {
     pub view: Option<SlotsView>,
 }
 
+/// Why a server refuses [`ClientParams`].
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum BadParams {
+    #[error("client_params.id is empty")]
+    EmptyId,
+    #[error("client_params.id has more than {LONGEST_ID} bytes")]
+    LongId,
+    #[error("client_params.group is empty")]
+    EmptyGroup,
+    #[error("client_params.group has more than {LONGEST_GROUP} bytes")]
+    LongGroup,
+    #[error("client_params.group may have letters, digits, \".\" and \"-\" only")]
+    GroupName,
+}
+
 impl ClientParams {
     /// What is wrong with them, if anything.
     #[must_use]
-    pub fn mistake(&self) -> Option<String> {
+    pub fn mistake(&self) -> Option<BadParams> {
         if self.id.is_empty() {
-            return Some("client_params.id is empty".to_owned());
+            return Some(BadParams::EmptyId);
         }
         if self.id.len() > LONGEST_ID {
-            return Some(format!("client_params.id has more than {LONGEST_ID} bytes"));
+            return Some(BadParams::LongId);
         }
         if self.group.is_empty() {
-            return Some("client_params.group is empty".to_owned());
+            return Some(BadParams::EmptyGroup);
         }
         if self.group.len() > LONGEST_GROUP {
-            return Some(format!("client_params.group has more than {LONGEST_GROUP} bytes"));
+            return Some(BadParams::LongGroup);
         }
         if !is_group_name(&self.group) {
-            return Some(
-                "client_params.group may have letters, digits, \".\" and \"-\" only".to_owned(),
-            );
+            return Some(BadParams::GroupName);
         }
         None
     }

@@ -9,6 +9,7 @@ use lockkeeper_core::packages::{
 use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get, simulation};
+use crate::Expected;
 
 const FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
                       ${db:Status-Eflag}\t${Installed-Size}\n";
@@ -176,10 +177,10 @@ pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
 }
 
 /// What is wrong with the packages of a plan that was installed, or tried: empty when each is complete at the
-/// plan's version or a newer one (an admin may have fixed it forwards); with `or_undone` also when
+/// plan's version or a newer one (an admin may have fixed it forwards); if `expected` allows, also when
 /// all are complete at what they were before.
 #[must_use]
-pub fn problems(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
+pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
     let complete = |wanted: &PackageChange| find(installed, wanted).filter(|p| p.is_complete());
     let undone = plan.packages.iter().all(|wanted| match &wanted.from {
         Some(from) => complete(wanted).is_some_and(|have| have.version == *from),
@@ -191,7 +192,7 @@ pub fn problems(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<St
     let newer = |wanted: &PackageChange| {
         complete(wanted).is_some_and(|have| compare(&have.version, &wanted.to).is_ge())
     };
-    if or_undone && undone {
+    if expected == Expected::InstalledOrUndone && undone {
         return Vec::new();
     }
     let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
@@ -228,16 +229,16 @@ mod tests {
         let plan = plan(&["a", "b"]);
         let problems = |a: &str, b: &str| {
             let text = format!("a\tall\t{a}\tinstalled\tok\t1\nb\tall\t{b}\tinstalled\tok\t1\n");
-            super::problems(&plan, &parse(&text).unwrap(), true)
+            super::problems(&plan, &parse(&text).unwrap(), Expected::InstalledOrUndone)
         };
         assert!(problems("2", "2").is_empty());
         assert!(problems("2", "2.1").is_empty());
         assert!(problems("1", "1").is_empty());
         assert_eq!(problems("1", "2"), ["a is at 1, not 2"]);
         let broken = parse("a\tall\t2\thalf-configured\tok\t1\nb\tall\t2\tinstalled\tok\t1\n");
-        assert_eq!(super::problems(&plan, &broken.unwrap(), true).len(), 1);
+        assert_eq!(super::problems(&plan, &broken.unwrap(), Expected::InstalledOrUndone).len(), 1);
         let before = parse("a\tall\t1\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n").unwrap();
-        assert_eq!(super::problems(&plan, &before, false).len(), 2);
+        assert_eq!(super::problems(&plan, &before, Expected::Installed).len(), 2);
     }
 
     #[test]

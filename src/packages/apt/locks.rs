@@ -10,23 +10,19 @@ use lockkeeper_host::{clock, layout::Layout, processes};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 use super::AptError;
-use crate::locks::{is_free, open, who_holds};
+use crate::locks::{LockHolder, is_free, open, who_holds};
 
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// Another package manager was at work for too long.
-#[derive(Debug)]
-pub struct Held {
-    /// Who, and by which lock: `unattended-upgr (pid 812) holds /var/lib/dpkg/lock-frontend`.
-    pub text: String,
-}
 
 /// Held while we work; released when dropped.
 #[derive(Debug)]
 pub(crate) struct DailyLock(#[allow(dead_code)] File);
 
 /// Takes the daily lock, and waits until dpkg's locks are free; for `limit` in all.
-pub async fn take(layout: &Layout, limit: Duration) -> Result<Result<DailyLock, Held>, AptError> {
+pub async fn take(
+    layout: &Layout,
+    limit: Duration,
+) -> Result<Result<DailyLock, LockHolder>, AptError> {
     let path = layout.at("var/lib/apt/daily_lock");
     let daily = open(&path)?;
     let busy = || match flock(&daily, FlockOperation::NonBlockingLockExclusive) {
@@ -38,7 +34,7 @@ pub async fn take(layout: &Layout, limit: Duration) -> Result<Result<DailyLock, 
 
 /// Waits until nobody has dpkg's locks, for `limit` at most; answers with who has one then. For whoever has the
 /// daily lock already.
-pub async fn free(layout: &Layout, limit: Duration) -> Result<Option<Held>, AptError> {
+pub async fn free(layout: &Layout, limit: Duration) -> Result<Option<LockHolder>, AptError> {
     wait(limit, || of_dpkg(layout)).await
 }
 
@@ -56,11 +52,11 @@ fn of_dpkg(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
 async fn wait(
     limit: Duration,
     busy: impl Fn() -> Result<Option<PathBuf>, AptError>,
-) -> Result<Option<Held>, AptError> {
+) -> Result<Option<LockHolder>, AptError> {
     let deadline = clock::since_boot() + limit;
     while let Some(path) = busy()? {
         if clock::since_boot() >= deadline {
-            return Ok(Some(Held { text: who_holds(&path) }));
+            return Ok(Some(who_holds(&path)));
         }
         tokio::time::sleep(PAUSE).await;
     }

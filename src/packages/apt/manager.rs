@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_config::settings::{Snapshot, WithoutWayBack};
+use lockkeeper_config::settings::Snapshot;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::chain,
@@ -19,8 +19,8 @@ use super::{
     uncommitted, undo, upgrade, variants,
 };
 use crate::{
-    Answer, Condition, Leftovers, News, PackageManager, Resolved, Wanted, database::Database,
-    microcode, snapshot,
+    Answer, Condition, Expected, Leftovers, News, PackageManager, Refusal, Resolved, Wanted,
+    database::Database, microcode, snapshot,
 };
 
 /// apt and dpkg, and the system they look after.
@@ -60,7 +60,7 @@ impl PackageManager for Apt<'_> {
         broken::notes(self.layout)
     }
 
-    fn against(&self) -> BoxFuture<'_, Option<String>> {
+    fn against(&self) -> BoxFuture<'_, Option<Refusal>> {
         async move {
             match overrides::against(self.layout) {
                 None => uncommitted::against(self.layout).await,
@@ -95,7 +95,7 @@ impl PackageManager for Apt<'_> {
         repository::clear_stage(self.layout, id)
     }
 
-    fn preview_rollback<'a>(&'a self, plan: &'a Plan) -> Answer<'a, Result<Leftovers, String>> {
+    fn preview_rollback<'a>(&'a self, plan: &'a Plan) -> Answer<'a, Result<Leftovers, Refusal>> {
         undo::preview(self.layout, plan).boxed()
     }
 
@@ -117,9 +117,9 @@ impl PackageManager for Apt<'_> {
         attempt(self.layout, id, way, lock_limit).boxed()
     }
 
-    fn problems<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>> {
+    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>> {
         let have = installed::query(self.layout);
-        async move { Ok(installed::problems(plan, &have.await?, or_undone)) }.boxed()
+        async move { Ok(installed::problems(plan, &have.await?, expected)) }.boxed()
     }
 
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
@@ -178,16 +178,16 @@ async fn check(layout: &Layout, wish: &Wanted) -> Result<Resolved, AptError> {
         rules = rules.during(upgrade);
     }
     let with_stale = stale::hide(layout, &stale).await?;
-    let (phased, secured) =
-        (wish.packages.phased, wish.packages.way_back() == WithoutWayBack::Refuse);
-    let mut found = resolve::resolve(layout, &rules, phased, secured, with_stale.clone()).await?;
+    let (phased, without_rollback) = (wish.packages.phased, wish.packages.way_back());
+    let mut found =
+        resolve::resolve(layout, &rules, phased, without_rollback, with_stale.clone()).await?;
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);
     }
     if store.lacks_any(&found.kept_back) {
         rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.after_soak()));
-        let future = resolve::resolve(layout, &rules, phased, secured, with_stale).await;
+        let future = resolve::resolve(layout, &rules, phased, without_rollback, with_stale).await;
         store.save(future.map(|future| future.plan)).await;
     }
     Ok(found)
@@ -214,7 +214,7 @@ async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -
     outcome.unwrap_or_else(|error| Outcome::Failed { reason: chain(&error) })
 }
 
-fn prepared<T>(ready: Result<Result<T, String>, AptError>) -> Result<T, Outcome> {
-    let ready = ready.unwrap_or_else(|error| Err(chain(&error)));
-    ready.map_err(|reason| Outcome::Refused { reason })
+fn prepared<T>(ready: Result<Result<T, Refusal>, AptError>) -> Result<T, Outcome> {
+    let ready = ready.map_err(|error| Outcome::Refused { reason: chain(&error) })?;
+    ready.map_err(|why| Outcome::Refused { reason: why.to_string() })
 }

@@ -78,7 +78,7 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     let Some(mut known) = Kernels::load(layout)? else { return Ok(()) };
     let _lock = locks::take(layout, limit)
         .await?
-        .map_err(|held| AptError::Said { doing: DOING, said: held.text })?;
+        .map_err(|held| AptError::Said { doing: DOING, said: held.to_string() })?;
     repair::merge_journal(layout).await?;
     let log = Log::open(layout.state().join("old-kernels.log"))?;
     // A kernel that was cut off while it went is finished before apt can say anything.

@@ -5,9 +5,11 @@ use std::fs;
 
 use lockkeeper_host::layout::Layout;
 
-/// The sentence about the first such line.
+use crate::Refusal;
+
+/// Refuses for the first such line.
 #[must_use]
-pub(super) fn against(layout: &Layout) -> Option<String> {
+pub(super) fn against(layout: &Layout) -> Option<Refusal> {
     let read = |path: &str| fs::read_to_string(layout.at(path)).unwrap_or_default();
     let list = read("var/lib/dpkg/statoverride");
     if list.trim().is_empty() {
@@ -29,11 +31,10 @@ pub(super) fn against(layout: &Layout) -> Option<String> {
         } else {
             return None;
         };
-        (!is_elsewhere).then(|| {
-            format!(
-                "dpkg installs nothing, since the {kind} {name}, whom it is to give {path} to, is gone: \
-                 dpkg-statoverride --remove {path}"
-            )
+        (!is_elsewhere).then(|| Refusal::StaleOverride {
+            kind,
+            name: name.to_owned(),
+            path: path.to_owned(),
         })
     })
 }

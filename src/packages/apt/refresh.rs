@@ -72,7 +72,7 @@ async fn read_sources(layout: &Layout, broken: &mut Broken) -> Result<Vec<Target
     loop {
         let errors = match targets::all(layout).await? {
             Ok(sources) => return Ok(sources),
-            Err(errors) => errors,
+            Err(bad) => bad.stderr,
         };
         let files = entries::files(layout).await?;
         let invalid = hints::invalid_files(&files, &errors);

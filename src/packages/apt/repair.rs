@@ -42,7 +42,7 @@ pub async fn configure(layout: &Layout, log: &File) -> Result<(), AptError> {
 pub async fn finish(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     let _lock = locks::take(layout, limit).await?.map_err(|held| AptError::Said {
         doing: "finishing what dpkg was cut off in",
-        said: held.text,
+        said: held.to_string(),
     })?;
     if is_needed(layout).await? {
         configure(layout, &Log::open(layout.state().join("repair.log"))?.file).await?;
@@ -99,7 +99,7 @@ pub fn journal_is_dirty(layout: &Layout) -> Result<bool, AptError> {
 pub async fn condition(layout: &Layout) -> Result<Condition, AptError> {
     let locks = ["var/lib/dpkg/lock", "var/lib/dpkg/lock-frontend"].map(|path| layout.at(path));
     if let Some(who) = at_work(locks)? {
-        return Ok(Condition { at_work: Some(who), ..Condition::default() });
+        return Ok(Condition { at_work: Some(who.to_string()), ..Condition::default() });
     }
     let records = ["var/lib/dpkg/status", "var/lib/dpkg/updates"].map(|path| layout.at(path));
     let packages = installed::query(layout).await?;

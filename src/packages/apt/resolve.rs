@@ -1,6 +1,6 @@
 //! What should this node install? The answer of apt, as an exact set with digests.
 
-use lockkeeper_config::settings::Phased;
+use lockkeeper_config::settings::{Phased, WithoutWayBack};
 use lockkeeper_core::packages::{
     choice::Rules,
     plan::{PackageChange, Plan},
@@ -20,13 +20,13 @@ use super::{
 use crate::Resolved;
 
 /// The plan the private lists give now, by these rules, as far as there is room for it. Holds and pins of the
-/// system are respected; nothing is ever replaced by an older version. `secured`: there must be room for the
-/// rollback, too. `with_stale`: the installed packages, as apt saw them with the lists of broken sources.
+/// system are respected; nothing is ever replaced by an older version. If plans without a rollback are
+/// refused, it must fit too. `with_stale`: the installed packages, as apt saw them with the lists of broken sources.
 pub async fn resolve(
     layout: &Layout,
     rules: &Rules,
     phased: Phased,
-    secured: bool,
+    without_rollback: WithoutWayBack,
     with_stale: Known,
 ) -> Result<Resolved, AptError> {
     let mut search = Search::begin(layout, rules, phased, with_stale).await?;
@@ -36,7 +36,7 @@ pub async fn resolve(
         search.settle(layout, rules, phased).await?;
         let plan = plan(layout, &search.found).await?;
         let Some(wanted) = &plan else { break plan };
-        let without = space::too_much(layout, wanted, secured, most).await?;
+        let without = space::too_much(layout, wanted, without_rollback, most).await?;
         if without.is_empty() {
             break plan;
         }

@@ -1,6 +1,6 @@
 //! What `apt-get --simulate` says it would do.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use lockkeeper_core::packages::deb_version;
 
@@ -48,25 +48,43 @@ pub struct Simulation {
     pub deferred: Vec<String>,
 }
 
+/// Whether older versions are part of the wanted changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Downgrades {
+    Wanted,
+    Unwanted,
+}
+
+/// How a simulation differs from the wanted changes: each kind of difference, with its packages.
+#[derive(Debug)]
+pub struct Difference(Vec<(&'static str, Vec<String>)>);
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = self.0.iter().map(|(kind, names)| format!("{kind} {}", names.join(", ")));
+        f.write_str(&parts.collect::<Vec<_>>().join("; "))
+    }
+}
+
 impl Simulation {
     /// How it differs from what is wanted: packages to be installed, as `name:arch=version`, and those
-    /// that go, by name and architecture. `None` when it is exactly that. `downgrades`: whether older
-    /// versions are what is wanted.
+    /// that go, by name and architecture. `None` when it is exactly that.
     #[must_use]
     pub(crate) fn difference(
         &self,
         wanted: &BTreeSet<String>,
         goes: &[(&str, &str)],
-        downgrades: bool,
-    ) -> Option<String> {
+        downgrades: Downgrades,
+    ) -> Option<Difference> {
         let found: BTreeSet<String> =
             self.installs.iter().map(|p| format!("{}:{}={}", p.name, p.arch, p.to)).collect();
-        let older = self.installs.iter().filter(|p| !downgrades && p.is_downgrade());
+        let older =
+            self.installs.iter().filter(|p| downgrades == Downgrades::Unwanted && p.is_downgrade());
         let stays =
             |(name, arch): &&(&str, &str)| !self.removes.iter().any(|gone| calls(gone, name, arch));
         let unwanted = |gone: &&String| !goes.iter().any(|(name, arch)| calls(gone, name, arch));
-        let list = |what: &str, names: Vec<&str>| {
-            (!names.is_empty()).then(|| format!("{what} {}", names.join(", ")))
+        let list = |what, names: Vec<&str>| {
+            (!names.is_empty()).then(|| (what, names.into_iter().map(str::to_owned).collect()))
         };
         let parts = [
             list("without", wanted.difference(&found).map(String::as_str).collect()),
@@ -75,8 +93,8 @@ impl Simulation {
             list("keeping", goes.iter().filter(stays).map(|(name, _)| *name).collect()),
             list("removing", self.removes.iter().filter(unwanted).map(String::as_str).collect()),
         ];
-        let parts: Vec<String> = parts.into_iter().flatten().collect();
-        (!parts.is_empty()).then(|| parts.join("; "))
+        let parts: Vec<_> = parts.into_iter().flatten().collect();
+        (!parts.is_empty()).then_some(Difference(parts))
     }
 }
 
@@ -204,11 +222,17 @@ Inst c [1] (2 Lab:stable [all])
         let wanted = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let exactly = wanted(&["a:all=2", "b:all=1"]);
         let goes = [("old", "amd64"), ("lib", "i386")];
-        assert_eq!(found.difference(&exactly, &goes, true), None);
-        assert_eq!(found.difference(&exactly, &goes, false).unwrap(), "downgrading b");
+        assert!(found.difference(&exactly, &goes, Downgrades::Wanted).is_none());
+        assert_eq!(
+            found.difference(&exactly, &goes, Downgrades::Unwanted).unwrap().to_string(),
+            "downgrading b"
+        );
         let other = wanted(&["a:all=2", "c:all=1"]);
         assert_eq!(
-            found.difference(&other, &[("old", "all"), ("lib", "amd64")], true).unwrap(),
+            found
+                .difference(&other, &[("old", "all"), ("lib", "amd64")], Downgrades::Wanted)
+                .unwrap()
+                .to_string(),
             "without c:all=1; with b:all=1; keeping lib; removing lib:i386"
         );
     }

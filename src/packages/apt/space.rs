@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lockkeeper_config::settings::WithoutWayBack;
 use lockkeeper_core::packages::{
     choice::{Code, Objection},
     plan::{PackageChange, Plan},
@@ -157,15 +158,15 @@ pub(crate) async fn no_room_for_way_back(layout: &Layout, lack: &Lack) -> String
 
 /// The packages of a plan that there is no room for, each with the reason, `most` at most: what is left out
 /// may take others with it. Security updates come before others, and small ones before large ones.
-/// `secured`: the rollback must have room, too.
+/// If plans without a rollback are refused, it must fit too.
 pub(super) async fn too_much(
     layout: &Layout,
     plan: &Plan,
-    secured: bool,
+    without_rollback: WithoutWayBack,
     most: usize,
 ) -> Result<Vec<(PackageChange, Objection)>, AptError> {
     let mut sizes = sizes(layout, plan).await?;
-    if secured {
+    if without_rollback == WithoutWayBack::Refuse {
         let have = installed::query(layout).await?;
         for (size, package) in sizes.iter_mut().zip(&plan.packages) {
             size.archives = size.archives.saturating_add(way_back::bytes_of(&have, package));

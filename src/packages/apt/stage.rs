@@ -8,7 +8,7 @@ use super::{
     download::download,
     installed, plans,
     repository::{self, Repository},
-    simulation::Simulation,
+    simulation::{Difference, Downgrades, Simulation},
     space, way_back,
 };
 
@@ -49,7 +49,7 @@ pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let simulation = repository::simulate(layout, stage).await?;
     match difference(stage.packages(), stage.removes(), &simulation) {
         None => Ok(()),
-        Some(why) => Err(AptError::Differs { id: stage.id().clone(), why }),
+        Some(why) => Err(AptError::Differs { id: stage.id().clone(), why: why.to_string() }),
     }
 }
 
@@ -59,8 +59,9 @@ pub(crate) fn difference(
     wanted: &[PackageChange],
     removes: &[Removal],
     simulation: &Simulation,
-) -> Option<String> {
-    let downgrades = repository::goes_back(wanted);
+) -> Option<Difference> {
+    let downgrades =
+        if repository::goes_back(wanted) { Downgrades::Wanted } else { Downgrades::Unwanted };
     let wanted = wanted.iter().map(installed::exact_name).collect();
     let goes: Vec<(&str, &str)> =
         removes.iter().map(|going| (going.name.as_str(), going.arch.as_str())).collect();

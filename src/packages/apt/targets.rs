@@ -24,17 +24,23 @@ pub(super) struct Target {
     pub list: PathBuf,
 }
 
+/// apt cannot read the sources.
+#[derive(Debug)]
+pub(super) struct BadSources {
+    pub stderr: String,
+}
+
 const FIELDS: &str = "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)";
 
 /// All lists that the system's sources name, fetched or not; or apt's errors if it cannot read the
 /// sources.
-pub(super) async fn all(layout: &Layout) -> Result<Result<Vec<Target>, String>, AptError> {
+pub(super) async fn all(layout: &Layout) -> Result<Result<Vec<Target>, BadSources>, AptError> {
     let query = apt_get::with_our_lists(layout, "apt-get")
         .args(["indextargets", "--no-release-info", "--format", FIELDS])
         .arg("Identifier: Packages");
     let done = query.finish().await?;
     if !done.status.success() {
-        return Ok(Err(done.stderr));
+        return Ok(Err(BadSources { stderr: done.stderr }));
     }
     Ok(Ok(done.stdout.lines().filter_map(target).collect()))
 }

@@ -17,10 +17,10 @@ use super::{
     plans::{self, Outcome},
     repair::{self, Snapshot},
     repository::{self, Repository},
-    simulation::Simulation,
+    simulation::{Difference, Simulation},
     stage,
 };
-use crate::{faulty, log::Log};
+use crate::{Refusal, faulty, log::Log};
 
 /// A transaction that may begin: everything has been verified, and other package managers wait.
 #[derive(Debug)]
@@ -39,16 +39,16 @@ pub async fn prepare(
     layout: &Layout,
     id: &PlanId,
     lock_limit: Duration,
-) -> Result<Result<Ready, String>, AptError> {
+) -> Result<Result<Ready, Refusal>, AptError> {
     let plan = plans::load(layout, id)?;
     if !plans::is_staged(layout, id) {
-        return Ok(Err(format!("plan {} is not staged", id.short())));
+        return Ok(Err(Refusal::NotStaged(id.clone())));
     }
     let stage = Repository::stage(layout, &plan);
     repository::verify(&stage).await?;
     let lock = match locks::take(layout, lock_limit).await? {
         Ok(lock) => lock,
-        Err(held) => return Ok(Err(held.text)),
+        Err(held) => return Ok(Err(Refusal::Locked(held))),
     };
     capture::before_another_attempt(layout, id)?;
     let log = Log::open(layout.plan(id).join("apply.log"))?;
@@ -60,11 +60,10 @@ pub async fn prepare(
     let simulation = repository::simulate(layout, &stage).await?;
     let have = installed::query(layout).await?;
     if let Some(why) = moved_on(&plan, &have) {
-        return Ok(Err(format!("the system has changed since staging: {why}")));
+        return Ok(Err(why));
     }
     if let Some(why) = surprise(&plan, &have, simulation) {
-        let cause = cause(&plan, &have, &installed::held(layout).await?);
-        return Ok(Err(format!("the system has changed since staging: {cause}apt would go {why}")));
+        return Ok(Err(cause(&plan, &have, &installed::held(layout).await?, why)));
     }
     let started = clock::since_boot();
     match capture::before_installation(layout, &plan, &have).await {
@@ -96,7 +95,7 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
         if !status.success()
             && let Some(held) = locks::free(layout, ORPHAN).await?
         {
-            tracing::warn!("dpkg goes on without apt-get: {}", held.text);
+            tracing::warn!("dpkg goes on without apt-get: {held}");
         }
         if status.success() || repair::snapshot(layout).await? == ready.before {
             break;
@@ -148,38 +147,54 @@ fn log_duration(log: &Log, what: &str, started: Duration) {
 
 /// The first package that has neither the version it had when the plan was made nor the plan's: the
 /// rollback would not lead to what was there before. One that is not complete is none of them.
-fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<String> {
+fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<Refusal> {
     let mut removes = plan.removes.iter().filter_map(|going| {
         let now = installed::there(have, going).filter(|have| have.is_complete())?;
-        let text = || format!("{} is at {}, and was {}", now.name, now.version, going.version);
-        (now.version != going.version).then(text)
+        (now.version != going.version).then(|| Refusal::VersionChanged {
+            name: now.name.clone(),
+            now: now.version.clone(),
+            before: Some(going.version.clone()),
+        })
     });
     let changed = plan.packages.iter().find_map(|wanted| {
         let now = installed::find(have, wanted).filter(|have| have.is_complete())?;
         let expected = [Some(&wanted.to), wanted.from.as_ref()].contains(&Some(&now.version));
-        let before = wanted.from.as_deref().unwrap_or("not installed");
-        (!expected).then(|| format!("{} is at {}, and was {before}", wanted.name, now.version))
+        (!expected).then(|| Refusal::VersionChanged {
+            name: wanted.name.clone(),
+            now: now.version.clone(),
+            before: wanted.from.clone(),
+        })
     });
     changed.or_else(|| removes.next())
 }
 
 /// What an admin has done since, as far as it can be seen in dpkg's record.
-fn cause(plan: &Plan, have: &[installed::Installed], held: &[String]) -> String {
-    let of = |package: &PackageChange| {
+fn cause(
+    plan: &Plan,
+    have: &[installed::Installed],
+    held: &[String],
+    difference: Difference,
+) -> Refusal {
+    for package in plan.packages.iter().filter(|package| package.from.is_some()) {
         let found = installed::find(have, package).filter(|have| !have.is_gone());
         let is_held =
             found.is_some_and(|have| held.contains(&format!("{}:{}", have.name, have.arch)));
-        match (found, package.from.is_some()) {
-            (None, true) => Some(format!("{} was removed; ", package.name)),
-            (Some(_), true) if is_held => Some(format!("{} is on hold; ", package.name)),
-            _ => None,
+        if found.is_none() {
+            return Refusal::Removed { name: package.name.clone(), difference };
         }
-    };
-    plan.packages.iter().find_map(of).unwrap_or_default()
+        if is_held {
+            return Refusal::OnHold { name: package.name.clone(), difference };
+        }
+    }
+    Refusal::Differs(difference)
 }
 
 /// Is apt about to do anything but the rest of the plan?
-fn surprise(plan: &Plan, have: &[installed::Installed], mut next: Simulation) -> Option<String> {
+fn surprise(
+    plan: &Plan,
+    have: &[installed::Installed],
+    mut next: Simulation,
+) -> Option<Difference> {
     let at_version = |p: &PackageChange| {
         installed::find(have, p).is_some_and(|have| have.version == p.to && !have.reinstall)
     };
@@ -270,12 +285,12 @@ mod tests {
         let have = "a\tall\t2\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n";
         let have = installed::parse(have).unwrap();
         let next = |text| simulation::parse(text).unwrap();
-        assert_eq!(surprise(&plan, &have, next("Inst b [1] (2 s [all])")), None);
+        assert!(surprise(&plan, &have, next("Inst b [1] (2 s [all])")).is_none());
         let twice = "Inst b [1] (2 s [all])\nInst a [2] (2 s [all])";
-        assert_eq!(surprise(&plan, &have, next(twice)), None);
+        assert!(surprise(&plan, &have, next(twice)).is_none());
         let nothing = surprise(&plan, &have, next("")).unwrap();
-        assert_eq!(nothing, "without b:all=2");
+        assert_eq!(nothing.to_string(), "without b:all=2");
         let more = surprise(&plan, &have, next("Inst b [1] (2 s [all])\nRemv c [1]")).unwrap();
-        assert_eq!(more, "removing c");
+        assert_eq!(more.to_string(), "removing c");
     }
 }

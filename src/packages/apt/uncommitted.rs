@@ -6,20 +6,20 @@ use std::{fs, time::Duration};
 use lockkeeper_host::layout::Layout;
 
 use super::program;
+use crate::Refusal;
 
 /// It only looks.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The sentence about it. What cannot be determined, it says itself when dpkg is about to begin.
-pub(super) async fn against(layout: &Layout) -> Option<String> {
+/// Refuses if etckeeper would. If that cannot be determined, etckeeper itself reports it before dpkg starts.
+pub(super) async fn against(layout: &Layout) -> Option<Refusal> {
     let settings = fs::read_to_string(layout.at("etc/etckeeper/etckeeper.conf")).ok()?;
     if !refuses(&settings) {
         return None;
     }
     let unclean = program::program(layout, "etckeeper").args(["unclean", "-d"]);
     let done = unclean.arg(layout.at("etc")).within(LIMIT).finish().await.ok()?;
-    let text = "etckeeper lets nothing be installed while changes in /etc are not committed: etckeeper commit";
-    done.status.success().then(|| text.to_owned())
+    done.status.success().then_some(Refusal::Uncommitted)
 }
 
 fn refuses(settings: &str) -> bool {

@@ -110,27 +110,34 @@ pub(super) fn sync(course: &Course) -> Result<(), PackageError> {
     durable::sync(&course.dir)
 }
 
+/// Why rpm does not accept the downloaded files.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadFile {
+    #[error("{0} has no good signature by a key that rpm trusts (rpmkeys --import takes one)")]
+    Unsigned(String),
+    #[error("no file calls itself {0}")]
+    Missing(String),
+}
+
 /// What is wrong with the files of a course as rpm sees them: each needs a signature by a key that the
 /// system trusts, and must be the package it stands for.
 pub(super) async fn check_signatures(
     layout: &Layout,
     course: &Course,
-) -> Result<Option<String>, PackageError> {
+) -> Result<Option<BadFile>, PackageError> {
     let files = || course.comes.iter().map(|package| course.file(package));
     let check = program::rpm(layout, "rpmkeys").args(["--define", "_pkgverify_level all"]);
     let done = check.arg("--checksig").args(files()).finish().await?;
     if !done.status.success() {
         let bad = done.stdout.lines().find(|line| line.contains("NOT OK")).unwrap_or("a package");
         let name = Path::new(bad.split(": ").next().unwrap_or(bad)).file_name();
-        let name = name.unwrap_or_default().to_string_lossy();
-        return Ok(Some(format!(
-            "{name} has no good signature by a key that rpm trusts (rpmkeys --import takes one)"
-        )));
+        let name = name.unwrap_or_default().to_string_lossy().into_owned();
+        return Ok(Some(BadFile::Unsigned(name)));
     }
     let format = ["-qp", "--qf", "%{NAME}-%{EVR}.%{ARCH}\\n"];
     let named = program::rpm(layout, "rpm").args(format).args(files()).output().await?;
     let short = |name: &str| name.replacen("-0:", "-", 1);
     let there: BTreeSet<String> = named.lines().map(short).collect();
     let wanted: BTreeSet<String> = course.comes.iter().map(course::name).collect();
-    Ok(wanted.difference(&there).next().map(|name| format!("no file calls itself {name}")))
+    Ok(wanted.difference(&there).next().map(|name| BadFile::Missing(name.clone())))
 }

@@ -6,7 +6,7 @@ use lockkeeper_core::packages::plan::{PackageChange, Plan};
 use lockkeeper_host::layout::Layout;
 
 use super::{program, version};
-use crate::PackageError;
+use crate::{Expected, PackageError};
 
 const FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
 
@@ -109,10 +109,12 @@ pub fn differences(expected: &BTreeSet<String>, now: &[Installed]) -> Vec<String
 }
 
 /// What is wrong with the packages of a plan that was installed, or tried: empty when each is there at the
-/// plan's version or a newer one; with `or_undone` also when all are what they were before.
+/// plan's version or a newer one; if `expected` allows, also when all are what they were before.
 #[must_use]
-pub fn problems(plan: &Plan, installed: &[Installed], or_undone: bool) -> Vec<String> {
-    if or_undone && plan.packages.iter().all(|package| is_undone(installed, package)) {
+pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
+    if expected == Expected::InstalledOrUndone
+        && plan.packages.iter().all(|package| is_undone(installed, package))
+    {
         return Vec::new();
     }
     let ail = |package: &PackageChange| {
@@ -199,14 +201,18 @@ mod tests {
     fn a_node_is_mended_forwards_or_by_undoing_all() {
         let plan =
             Plan::new(vec![change("a", Some("1-1"), "2-1"), change("n", None, "1-1")]).unwrap();
-        for (there, or_undone, expected) in [
-            (&["a 2-1", "n 1-1"][..], false, ""),
-            (&["a 2.1-1", "n 1-1"], false, ""),
-            (&["a 1-1"], true, ""),
-            (&["a 1-1"], false, "a is at 1-1, not 2-1; n 1-1 is not installed"),
-            (&["a 1-1", "a 2-1", "n 1-1"], true, "a is installed twice: 1-1, 2-1"),
+        for (there, state, expected) in [
+            (&["a 2-1", "n 1-1"][..], Expected::Installed, ""),
+            (&["a 2.1-1", "n 1-1"], Expected::Installed, ""),
+            (&["a 1-1"], Expected::InstalledOrUndone, ""),
+            (&["a 1-1"], Expected::Installed, "a is at 1-1, not 2-1; n 1-1 is not installed"),
+            (
+                &["a 1-1", "a 2-1", "n 1-1"],
+                Expected::InstalledOrUndone,
+                "a is installed twice: 1-1, 2-1",
+            ),
         ] {
-            assert_eq!(problems(&plan, &have(there), or_undone).join("; "), expected, "{there:?}");
+            assert_eq!(problems(&plan, &have(there), state).join("; "), expected, "{there:?}");
         }
     }
 }

@@ -11,7 +11,7 @@ use lockkeeper_host::layout::Layout;
 
 use super::{installed, news, reboot, resolve, stage, transaction};
 use crate::{
-    Answer, Condition, News, PackageError, PackageManager, Resolved, Wanted,
+    Answer, Condition, Expected, News, PackageError, PackageManager, Resolved, Wanted,
     condition::at_work,
     database::Database,
     plans::{Outcome, Way},
@@ -75,9 +75,9 @@ impl PackageManager for Dnf<'_> {
         transaction::attempt(self.layout, id, way, lock_limit).boxed()
     }
 
-    fn problems<'a>(&'a self, plan: &'a Plan, or_undone: bool) -> Answer<'a, Vec<String>> {
+    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>> {
         let have = installed::query(self.layout);
-        async move { Ok(installed::problems(plan, &have.await?, or_undone)) }.boxed()
+        async move { Ok(installed::problems(plan, &have.await?, expected)) }.boxed()
     }
 
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
@@ -90,7 +90,10 @@ impl PackageManager for Dnf<'_> {
 
     fn condition(&self) -> Answer<'_, Condition> {
         let at_work = at_work(transaction::rpm_locks(self.layout));
-        let condition = at_work.map(|at_work| Condition { at_work, ..Condition::default() });
+        let condition = at_work.map(|at_work| Condition {
+            at_work: at_work.map(|who| who.to_string()),
+            ..Condition::default()
+        });
         std::future::ready(condition).boxed()
     }
 

@@ -72,7 +72,7 @@ pub async fn verify(layout: &Layout, id: &PlanId, course: &Course) -> Result<(),
     if let Some(name) = wrong.await? {
         return Err(damaged(format!("there is no file with the digest of {name}")));
     }
-    check_signatures(layout, course).await?.map_or(Ok(()), |why| Err(damaged(why)))
+    check_signatures(layout, course).await?.map_or(Ok(()), |why| Err(damaged(why.to_string())))
 }
 
 /// Has dnf show that the stage alone, without network, gives exactly what the plan still lacks, and

@@ -110,7 +110,7 @@ async fn await_rpm(layout: &Layout, deadline: Instant) -> Result<Option<String>,
     for path in rpm_locks(layout).iter().filter(|path| path.exists()) {
         while !locks::is_free(path)? {
             if Instant::now() >= deadline {
-                return Ok(Some(locks::who_holds(path)));
+                return Ok(Some(locks::who_holds(path).to_string()));
             }
             sleep(PAUSE).await;
         }

@@ -101,7 +101,7 @@ async fn how(
                 Some(package) => return How::Archive { package },
                 None => String::new(),
             },
-            Ok(Some(why)) => why,
+            Ok(Some(why)) => why.to_string(),
             Err(error) => chain(&error),
         },
     };

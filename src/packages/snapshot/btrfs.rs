@@ -10,7 +10,7 @@ use super::{
     error::{SnapshotError, Unfit},
     nested,
     subvolume::{Subvolume, mounted},
-    top::{Top, delete, exchange, number, snapshot},
+    top::{Mode, Top, delete, exchange, number, snapshot},
 };
 
 /// Takes a snapshot of the root before a plan, durably. Those of other plans are removed, but not one
@@ -25,7 +25,7 @@ pub(super) async fn take(
     let before = top.before(id);
     folder(&top.folder())?;
     folder(before.parent().unwrap_or(&before))?;
-    snapshot(&top.named(root), &before, true).await?;
+    snapshot(&top.named(root), &before, Mode::ReadOnly).await?;
     Ok(top.sync()?)
 }
 
@@ -50,7 +50,7 @@ async fn take_over(layout: &Layout, id: &PlanId, root: &Subvolume) -> Result<Top
     }
     // One that was cut off may have left its copy.
     delete(&aside).await?;
-    snapshot(&top.before(id), &aside, false).await?;
+    snapshot(&top.before(id), &aside, Mode::Writable).await?;
     nested::fill_in(&aside, &named)?;
     top.sync()?;
     exchange(&named, &aside)?;

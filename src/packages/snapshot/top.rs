@@ -90,9 +90,16 @@ fn is_mount(place: &Path) -> Result<bool, SnapshotError> {
     differs().map_err(SnapshotError::io("examine", place))
 }
 
+/// Whether a snapshot can be changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    ReadOnly,
+    Writable,
+}
+
 /// Makes a snapshot of a subvolume.
-pub(super) async fn snapshot(of: &Path, at: &Path, read_only: bool) -> Result<(), SnapshotError> {
-    let flags: &[&str] = if read_only { &["-r"] } else { &[] };
+pub(super) async fn snapshot(of: &Path, at: &Path, access: Mode) -> Result<(), SnapshotError> {
+    let flags: &[&str] = if access == Mode::ReadOnly { &["-r"] } else { &[] };
     let made = Command::new("btrfs").args(["subvolume", "snapshot"]).args(flags).arg(of).arg(at);
     Ok(made.output().await.map(|_| ())?)
 }

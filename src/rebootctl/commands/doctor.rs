@@ -109,8 +109,9 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
         neighbours,
         checks: unrunnable(root, &settings),
         hooks: hooks::unrunnable(root, settings.as_ref().ok()),
-        folder_moved: lockkeeper_host::layout::is_link(),
-        root_forgets: forgets::sentence(&Layout::system(Path::new("/nonexistent"))),
+        folder_moved: lockkeeper_host::layout::is_link().map(|why| why.to_string()),
+        root_forgets: forgets::volatile(&Layout::system(Path::new("/nonexistent")))
+            .map(|why| why.to_string()),
         kernel_left_out: read.and_then(|(status, settings)| kernel(status, settings)),
         without_rollback: without_rollback().await.unwrap_or_default(),
         agent: status.map(agent),
@@ -176,7 +177,7 @@ impl Place<'_> {
         let cluster = match store.cluster(&own).await {
             Ok(Some(cluster)) => Ok(cluster),
             Ok(None) => Err("the lock is a local file".to_owned()),
-            Err(why) => Err(why),
+            Err(why) => Err(why.to_string()),
         };
         let why = "etcd has no quorum".to_owned();
         let (mut groups, mut known) = (BTreeMap::new(), Err(why));

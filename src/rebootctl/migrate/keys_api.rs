@@ -58,7 +58,7 @@ async fn at(
     let query = "recursive=true&quorum=true";
     let path = format!("{base}/v2/keys/{}?{query}", prefix.trim_matches('/'));
     let mut request = client(access, url).map_err(unusable)?.get(path);
-    if let Some((user, password)) = access.login().map_err(unusable)? {
+    if let Some((user, password)) = access.login().map_err(|why| unusable(why.to_string()))? {
         request = request.basic_auth(user, Some(password));
     }
     let lost = |error: reqwest::Error| StoreError::Unreachable {
@@ -72,7 +72,7 @@ async fn at(
 }
 
 fn client(access: &Access, url: &str) -> Result<Client, String> {
-    access.goes_with(url)?;
+    access.goes_with(url).map_err(|why| why.to_string())?;
     http::client(&Peer {
         ca_file: access.ca_file.as_deref(),
         identity: access.cert_file.as_deref().zip(access.key_file.as_deref()),

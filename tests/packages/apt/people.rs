@@ -220,7 +220,13 @@ async fn a_security_update_that_does_not_come_by_itself_is_known_as_one() {
 #[tokio::test]
 async fn an_override_for_a_user_that_is_gone_is_told_before_the_machine_is_drained() {
     let usual = Usual::new();
-    let against = async || package_manager::of(&usual.system.layout).unwrap().against().await;
+    let against = async || {
+        package_manager::of(&usual.system.layout)
+            .unwrap()
+            .against()
+            .await
+            .map(|why| why.to_string())
+    };
     usual.system.write("etc/passwd", "root:x:0:0::/root:/bin/sh\n");
     usual.system.write("etc/group", "root:x:0:\nadm:x:4:\n");
     usual.system.write("var/lib/dpkg/statoverride", "root adm 750 /etc/a\n#12 root 750 /b\n");

@@ -24,7 +24,7 @@ use lockkeeper_executor::{
 };
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::{
-    PackageError, durable,
+    Expected, PackageError, durable,
     plans::{self, Way},
     snapshot,
 };
@@ -141,7 +141,8 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
     // Until the next boot nothing has changed, and that is said.
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert!(is_pending(system).await);
-    let problems = verify_installed(&system.layout, &plan.id, true).await.unwrap();
+    let problems =
+        verify_installed(&system.layout, &plan.id, Expected::InstalledOrUndone).await.unwrap();
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert!(problems[0].contains("has to reboot"), "{problems:?}");
 
@@ -152,7 +153,8 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
     assert!(!system.root().join("etc/since").exists());
     assert_eq!(system.read("var/lib/lockkeeper/state.json"), "the agent's");
     assert!(!is_pending(system).await);
-    let problems = verify_installed(&system.layout, &plan.id, true).await.unwrap();
+    let problems =
+        verify_installed(&system.layout, &plan.id, Expected::InstalledOrUndone).await.unwrap();
     assert!(problems.is_empty(), "{problems:?}");
     // What was written since can still be had.
     let aside = node.snapshot(&plan.id).with_file_name("aside");

@@ -11,6 +11,7 @@ use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::apply::verify_installed;
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
+    Expected,
     plans::{self, Outcome, Way},
     progress,
 };
@@ -71,15 +72,24 @@ async fn the_staged_set_is_installed_after_the_repository_has_gone_and_undone_to
     for reason in ["alpha dependency", "beta user", "fresh dependency"] {
         assert!(after.contains(reason), "{after:?}");
     }
-    assert!(verify_installed(&system.layout, &plan.id, false).await.unwrap().is_empty());
+    assert!(
+        verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap().is_empty()
+    );
 
     assert_eq!(undo(&system, &plan.id).await, Outcome::Complete);
     assert_eq!(system.packages(), before);
     for reason in ["alpha dependency", "beta user"] {
         assert!(system.reasons().contains(reason), "{:?}", system.reasons());
     }
-    assert!(verify_installed(&system.layout, &plan.id, true).await.unwrap().is_empty());
-    assert!(!verify_installed(&system.layout, &plan.id, false).await.unwrap().is_empty());
+    assert!(
+        verify_installed(&system.layout, &plan.id, Expected::InstalledOrUndone)
+            .await
+            .unwrap()
+            .is_empty()
+    );
+    assert!(
+        !verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap().is_empty()
+    );
 }
 
 #[tokio::test]
@@ -229,7 +239,7 @@ async fn a_transaction_cut_off_by_a_power_cut_is_finished_offline_at_the_second_
     until_half_way(&system).await;
     dnf.kill().unwrap();
     dnf.wait().unwrap();
-    let problems = verify_installed(&system.layout, &plan.id, false).await.unwrap();
+    let problems = verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap();
     assert!(problems.contains(&"alpha is installed twice: 1-1, 2-1".to_owned()), "{problems:?}");
 
     fs::remove_file(system.root().join("hold")).unwrap();

@@ -32,14 +32,14 @@ async fn a_machine_with_a_member_takes_its_turn_in_each_release() {
         all_well(&guarded, &store).await;
         for index in 0..3 {
             let own = [guarded.cluster.address(index)];
-            assert_eq!(store.member_here(&own).await, Ok(true), "{release:?}");
+            assert!(store.member_here(&own).await.unwrap(), "{release:?}");
             assert_eq!(store.quorum_risk(&own).await, Evidence::No, "{release:?}");
-            assert_eq!(store.all_well(&own).await, Ok(()), "{release:?}");
+            store.all_well(&own).await.unwrap_or_else(|why| panic!("{release:?}: {why}"));
         }
         let leader = guarded.cluster.leader().await;
         let aside = store.step_aside(&[guarded.cluster.address(leader)]).await;
         if release == Release::Open {
-            let why = aside.unwrap_err();
+            let why = aside.unwrap_err().to_string();
             assert!(why.contains("lets only its root ask for that"), "{why}");
         } else {
             assert_eq!(aside, Ok(Aside::default()), "who leads is not known");
@@ -72,7 +72,7 @@ async fn a_machine_without_a_member_is_not_concerned_though_the_members_are_not_
     guarded.kill(2);
     guarded.cluster.ready().await;
     let own = ["192.0.2.1".parse().unwrap()];
-    assert_eq!(store.member_here(&own).await, Ok(false));
+    assert!(!store.member_here(&own).await.unwrap());
     assert_eq!(store.quorum_risk(&own).await, Evidence::No);
 }
 
@@ -85,7 +85,7 @@ async fn members_that_are_no_endpoints_are_not_taken_for_well() {
     // That of the endpoint, and one that only answers here.
     for index in [0, 1] {
         let own = [guarded.cluster.address(index)];
-        assert_eq!(store.member_here(&own).await, Ok(true));
+        assert!(store.member_here(&own).await.unwrap());
         let risk = store.quorum_risk(&own).await;
         let Evidence::Unknown { why } = risk else { panic!("{risk:?}") };
         assert!(why.ends_with("name all of them in etcd.endpoints"), "{why}");

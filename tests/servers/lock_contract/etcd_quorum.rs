@@ -47,7 +47,11 @@ async fn a_dead_member_forbids_the_others_to_reboot_until_it_is_back() {
     assert_eq!(said.len(), 1, "{said:?}");
     assert!(said[0].starts_with("etcd member m2 is not well (http://127."), "{said:?}");
     assert!(said[0].ends_with("connection refused)"), "{said:?}");
-    assert_eq!(store.all_well(&own).await, Err(said[0].clone()), "the slot is kept meanwhile");
+    assert_eq!(
+        store.all_well(&own).await.unwrap_err().to_string(),
+        said[0],
+        "the slot is kept meanwhile"
+    );
     let there = [cluster.address(2)];
     assert_eq!(reasons(&store, &there).await, said, "nor may the machine of the dead one");
     cluster.restart(2);
@@ -59,13 +63,13 @@ async fn a_dead_member_forbids_the_others_to_reboot_until_it_is_back() {
 async fn a_machine_without_a_member_is_not_concerned() {
     let mut cluster = Cluster::start(3).await;
     let store = store(&cluster);
-    assert_eq!(store.member_here(&[cluster.address(1)]).await, Ok(true));
+    assert!(store.member_here(&[cluster.address(1)]).await.unwrap());
     cluster.kill(2);
     cluster.ready().await;
-    assert_eq!(store.member_here(&nowhere()).await, Ok(false));
+    assert!(!store.member_here(&nowhere()).await.unwrap());
     assert_eq!(store.quorum_risk(&nowhere()).await, Evidence::No);
-    assert_eq!(store.all_well(&nowhere()).await, Ok(()));
-    assert_eq!(store.step_aside(&nowhere()).await, Ok(Aside::default()));
+    store.all_well(&nowhere()).await.unwrap();
+    assert_eq!(store.step_aside(&nowhere()).await.unwrap(), Aside::default());
 }
 
 #[tokio::test]
@@ -74,7 +78,7 @@ async fn members_that_advertise_localhost_are_known_by_where_they_answer() {
         Cluster::start_with(2, &["--advertise-client-urls", "http://localhost:2379"]).await;
     let store = store(&cluster);
     all_well(&cluster, &store).await;
-    assert_eq!(store.member_here(&nowhere()).await, Ok(false));
+    assert!(!store.member_here(&nowhere()).await.unwrap());
     let leader = cluster.leader().await;
     let aside = store.step_aside(&[cluster.address(leader)]).await.unwrap();
     assert_eq!(aside.handed_to, Some(format!("m{}", 1 - leader)));
@@ -118,7 +122,7 @@ async fn a_cluster_that_cannot_be_seen_at_all_forbids_everything() {
     let (store, own) = (store(&cluster), [cluster.address(0)]);
     cluster.kill(0);
     assert!(matches!(store.quorum_risk(&own).await, Evidence::Unknown { .. }));
-    assert!(store.member_here(&own).await.unwrap_err().contains("connection refused"));
+    assert!(store.member_here(&own).await.unwrap_err().to_string().contains("connection refused"));
     assert!(store.all_well(&own).await.is_err());
     assert!(store.step_aside(&own).await.is_err());
 }
@@ -144,7 +148,7 @@ async fn the_lost_member_of_two_keeps_the_slot_until_it_is_back() {
     let (store, own) = (store(&cluster), [cluster.address(0)]);
     all_well(&cluster, &store).await;
     cluster.kill(1);
-    let said = store.all_well(&own).await.unwrap_err();
+    let said = store.all_well(&own).await.unwrap_err().to_string();
     assert!(said.contains("m1 is not well"), "{said}");
     assert!(matches!(store.quorum_risk(&own).await, Evidence::Yes { .. }));
     cluster.restart(1);
@@ -196,10 +200,10 @@ async fn a_learner_neither_counts_nor_leads() {
     assert_eq!((seen.members.len(), seen.voters().count(), seen.needed()), (2, 1, 1));
     assert_eq!(store.step_aside(&own).await.unwrap().handed_to, None);
     let there = [cluster.address(learner)];
-    assert_eq!(store.member_here(&there).await, Ok(true));
+    assert!(store.member_here(&there).await.unwrap());
     assert_eq!(store.quorum_risk(&there).await, Evidence::No);
     cluster.kill(learner);
-    assert_eq!(store.all_well(&own).await, Ok(()));
+    store.all_well(&own).await.unwrap();
 }
 
 #[tokio::test]

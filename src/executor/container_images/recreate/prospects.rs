@@ -132,7 +132,9 @@ async fn maker(
         return Ok(Err(format!("{holder} holds its project in the foreground")));
     }
     let same = compose::would_be_the_same(context.systemd.bus(), client, &service).await;
-    Ok(same.map(|()| Maker::Compose(service)))
+    Ok(same
+        .map(|()| Maker::Compose(service))
+        .map_err(|error| lockkeeper_core::error::chain(&error)))
 }
 
 /// What is to become of each container that does not run the image `newest`.

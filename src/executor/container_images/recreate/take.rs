@@ -98,7 +98,9 @@ impl<'a> Work<'a> {
         let client = self.client(change.engine)?;
         for Remade { maker, .. } in &change.containers {
             if let Maker::Compose(service) = maker {
-                compose::would_be_the_same(self.context.systemd.bus(), client, service).await?;
+                compose::would_be_the_same(self.context.systemd.bus(), client, service)
+                    .await
+                    .map_err(|error| chain(&error))?;
             }
         }
         Ok(())
@@ -321,7 +323,9 @@ impl<'a> Work<'a> {
     async fn make(&self, client: &Client, maker: &Maker) -> Result<(), String> {
         let systemd = &self.context.systemd;
         match maker {
-            Maker::Compose(service) => compose::up(systemd.bus(), client, service).await,
+            Maker::Compose(service) => {
+                compose::up(systemd.bus(), client, service).await.map_err(|error| chain(&error))
+            }
             Maker::Unit(unit) => {
                 let units = std::slice::from_ref(unit);
                 let failed = |error: SystemdError| chain(&error);

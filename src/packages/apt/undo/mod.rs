@@ -33,6 +33,7 @@ use super::{
     repository::{self, Repository},
 };
 use crate::{
+    Refusal,
     log::Log,
     way_back::{Earlier, How, WayBack},
 };
@@ -45,26 +46,26 @@ pub async fn prepare(
     layout: &Layout,
     id: &PlanId,
     lock_limit: Duration,
-) -> Result<Result<Ready, String>, AptError> {
+) -> Result<Result<Ready, Refusal>, AptError> {
     let plan = plans::load(layout, id)?;
     let Some(back) = plans::way_back(layout, id)? else {
-        return Ok(Err("the earlier versions were not secured".to_owned()));
+        return Ok(Err(Refusal::NotSaved));
     };
     if !back.is_of(&plan) {
-        return Ok(Err("what was secured is not what the plan has replaced".to_owned()));
+        return Ok(Err(Refusal::SavedOthers));
     }
     let earlier = Repository::back(layout, id, back.changes());
     repository::verify(&earlier).await?;
     let log = Log::open(layout.plan(id).join("undo.log"))?;
     let lock = match locks::take(layout, lock_limit).await? {
         Ok(lock) => lock,
-        Err(held) => return Ok(Err(held.text)),
+        Err(held) => return Ok(Err(Refusal::Locked(held))),
     };
     repair::merge_journal(layout).await?;
     repository::build(layout, &earlier).await?;
     let (earlier, unsaved) = without_unsaved(layout, &plan, &back, earlier).await?;
     if earlier.packages().is_empty() && !unsaved.is_empty() {
-        return Ok(Err(back.missing().join("; ")));
+        return Ok(Err(Refusal::NoneSaved { missing: back.missing() }));
     }
     let staying = Staying { kernel: running::find(layout, &plan, &back).await?, unsaved };
     let ready = Ready { plan, back, earlier, staying, log, _lock: Some(lock) };

@@ -5,11 +5,12 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::ready::Ready;
 use crate::{
+    Refusal,
     apt::{
         AptError, apt_get, durable,
         installed::{self, Installed},
         repair,
-        simulation::{self, Install, Simulation},
+        simulation::{self, Difference, Downgrades, Install, Simulation},
         sources, status,
     },
     way_back::How,
@@ -17,7 +18,7 @@ use crate::{
 
 /// What keeps a system that is in order from going back: something installed since then needs what
 /// the plan has brought. Of one that is not in order apt can say nothing.
-pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<String>, AptError> {
+pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<Refusal>, AptError> {
     if repair::is_needed(layout).await? {
         return Ok(None);
     }
@@ -28,18 +29,15 @@ pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<String
         let Some(difference) = difference(ready, &have, &simulation::parse(&done.stdout)?) else {
             return Ok(None);
         };
-        let who = who(layout, ready, &have, &status).await?;
-        let who = if who.is_empty() { String::new() } else { format!(" by {}", who.join(", ")) };
-        return Ok(Some(format!("{SINCE}{who}: apt would roll back {difference}")));
+        let by = who(layout, ready, &have, &status).await?;
+        return Ok(Some(Refusal::Needed { by, difference }));
     }
     let unmet = unmet(&done.stdout);
     if unmet.is_empty() {
-        return Ok(Some(format!("apt does not roll back: {}", sources::complaint(done.said()))));
+        return Ok(Some(Refusal::AptRefuses { output: sources::complaint(done.said()) }));
     }
-    Ok(Some(format!("{SINCE}: {}", unmet.join("; "))))
+    Ok(Some(Refusal::UnmetDependencies(unmet)))
 }
-
-const SINCE: &str = "what the update has brought is needed";
 
 /// Who needs it: the packages apt would remove for the earlier ones, if it were let.
 async fn who(
@@ -73,7 +71,7 @@ fn unmet(said: &str) -> Vec<String> {
 }
 
 /// What apt would do and the rollback does not have: it may do less, and never more.
-pub(super) fn surprise(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<String> {
+pub(super) fn surprises(ready: &Ready, have: &[Installed], next: &Simulation) -> Vec<String> {
     let mine = |install: &&Install| {
         let same = |p: &PackageChange| (&p.name, &p.to) == (&install.name, &install.to);
         !ready.earlier.packages().iter().any(same)
@@ -83,17 +81,16 @@ pub(super) fn surprise(ready: &Ready, have: &[Installed], next: &Simulation) -> 
     let with =
         next.installs.iter().filter(mine).map(|p| format!("it would install {} {}", p.name, p.to));
     let without = next.removes.iter().filter(stays).map(|name| format!("it would remove {name}"));
-    let parts: Vec<String> = with.chain(without).collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+    with.chain(without).collect()
 }
 
 /// How what apt would do differs from the rollback.
-fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<String> {
+fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<Difference> {
     let back = ready.open(have).into_iter().map(installed::exact_name).collect();
     let going = ready.going(have);
     let goes: Vec<(&str, &str)> =
         going.iter().map(|going| (going.have.name.as_str(), going.have.arch.as_str())).collect();
-    next.difference(&back, &goes, true)
+    next.difference(&back, &goes, Downgrades::Wanted)
 }
 
 /// What is wrong with a package that is there and was at `version` before.

@@ -1,11 +1,11 @@
 //! Simulates the rollback of a confirmed plan. It takes no lock, and writes only to the plan's directory.
 
-use lockkeeper_core::{error::chain, packages::plan::Plan};
+use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::layout::Layout;
 
 use super::{Ready, obstacle, running};
 use crate::{
-    Leftovers,
+    Leftovers, Refusal,
     apt::{
         AptError,
         exact::{self, Staying},
@@ -16,20 +16,20 @@ use crate::{
 };
 
 /// Returns the packages and files that would stay, or the reason why the rollback is impossible.
-pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, String>, AptError> {
+pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, Refusal>, AptError> {
     let Some(back) = plans::way_back(layout, &plan.id)?.filter(|back| back.is_of(plan)) else {
-        return Ok(Err("the saved packages are gone".to_owned()));
+        return Ok(Err(Refusal::SavedGone));
     };
     let missing = back.missing();
     if !missing.is_empty() {
-        return Ok(Err(format!("not every package could be saved: {}", missing.join("; "))));
+        return Ok(Err(Refusal::PartlySaved { missing }));
     }
     if let Some(why) = changed_packages(layout, plan).await? {
         return Ok(Err(why));
     }
     let earlier = Repository::back(layout, &plan.id, back.changes());
     if let Err(error) = repository::verify(&earlier).await {
-        return Ok(Err(format!("the saved packages are unusable: {}", chain(&error))));
+        return Ok(Err(Refusal::SavedUnusable(Box::new(error))));
     }
     repository::build(layout, &earlier).await?;
     let staying =
@@ -44,12 +44,11 @@ pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, S
 }
 
 /// How dpkg's database differs from what the plan has left.
-async fn changed_packages(layout: &Layout, plan: &Plan) -> Result<Option<String>, AptError> {
+async fn changed_packages(layout: &Layout, plan: &Plan) -> Result<Option<Refusal>, AptError> {
     let changed = installed::lacks(plan, &installed::query(layout).await?);
     if !changed.is_empty() {
-        return Ok(Some(format!("packages have changed since the update: {}", changed.join("; "))));
+        return Ok(Some(Refusal::ChangedSinceUpdate(changed)));
     }
     // apt cannot simulate anything in that state.
-    let why = "dpkg has unfinished work: repair what `dpkg --audit` lists";
-    Ok(repair::is_needed(layout).await?.then(|| why.to_owned()))
+    Ok(repair::is_needed(layout).await?.then_some(Refusal::DpkgUnfinished))
 }

@@ -26,12 +26,12 @@ pub(super) async fn by_apt(layout: &Layout, ready: &Ready) -> Result<(), AptErro
     }
     // A broken system could not be looked at before.
     let next = downgrade(layout, ready, &have).arg("-s").finish().await?;
-    let surprise = match simulation::parse(&next.stdout) {
-        Ok(next) => obstacle::surprise(ready, &have, &next),
-        Err(error) => Some(error.to_string()),
+    let surprises = match simulation::parse(&next.stdout) {
+        Ok(next) => obstacle::surprises(ready, &have, &next),
+        Err(error) => vec![error.to_string()],
     };
-    if let Some(why) = surprise {
-        tracing::warn!("apt-get is not used for the rollback: {why}");
+    if !surprises.is_empty() {
+        tracing::warn!("apt-get is not used for the rollback: {}", surprises.join("; "));
         return Ok(());
     }
     let status =
