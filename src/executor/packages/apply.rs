@@ -77,17 +77,15 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
         _ if refused.is_some() => Ok(refused),
         Some(image) => Ok(done(image.against())?.map(|why| why.to_string())),
         None if answered(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
-        None => match forgets::volatile(layout).map(|why| why.to_string()).or(answered(
-            package_manager::of(layout),
-        )?
-        .against()
-        .await
-        .map(|why| why.to_string()))
-        {
+        None => {
+            let volatile = forgets::volatile(layout).map(|why| why.to_string());
             // The package manager itself would say so when the node is drained.
-            Some(why) => Ok(Some(why)),
-            None => Ok(done(image_plan::against_packages(layout))?.map(|why| why.to_string())),
-        },
+            let refusal = answered(package_manager::of(layout))?.against().await;
+            match volatile.or(refusal.map(|why| why.to_string())) {
+                Some(why) => Ok(Some(why)),
+                None => Ok(done(image_plan::against_packages(layout))?.map(|why| why.to_string())),
+            }
+        }
     }
 }
 
