@@ -96,7 +96,7 @@ async fn who_says_that_the_upgrade_is_done_has_the_rest_of_it() {
         upgrade::remember(layout, &memory).unwrap();
         said
     };
-    assert!(done().unwrap_err().contains("still is bookworm"));
+    assert!(done().unwrap_err().to_string().contains("still is bookworm"));
     system.write("etc/os-release", TRIXIE);
     assert_eq!(done(), Ok(true));
     let (planned, why) = found(&system, Origins::Distribution).await;

@@ -42,7 +42,7 @@ async fn a_machine_with_a_member_takes_its_turn_in_each_release() {
             let why = aside.unwrap_err().to_string();
             assert!(why.contains("lets only its root ask for that"), "{why}");
         } else {
-            assert_eq!(aside, Ok(Aside::default()), "who leads is not known");
+            assert_eq!(aside.unwrap(), Aside::default(), "who leads is not known");
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_channel::{client::Client, look::look};
-use lockkeeper_core::channel::{choose::Node, paced::Paced};
+use lockkeeper_core::{
+    channel::{choose::Node, paced::Paced},
+    error::chain,
+};
 use lockkeeper_download::graph::{Asking, ask};
 use lockkeeper_host::clock;
 use semver::Version;
@@ -19,7 +22,7 @@ const GRAPH: &str = r#"{
 
 async fn paced(server: &Server, current: &Version) -> Result<Paced, String> {
     let who = Asking { channel: "stable", node: "0123", arch: "x86_64", current: Some(current) };
-    ask(&server.url.join("v1/graph").unwrap(), None, who).await
+    ask(&server.url.join("v1/graph").unwrap(), None, who).await.map_err(|error| chain(&error))
 }
 
 pub async fn target(lab: &Lab, current: &Version, paced: Paced) -> (Option<String>, Vec<String>) {
