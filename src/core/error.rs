@@ -21,8 +21,6 @@ pub fn chain(error: &(dyn Error + 'static)) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     #[test]
@@ -32,8 +30,11 @@ mod tests {
         struct Outer(#[source] Middle);
         #[derive(Debug, thiserror::Error)]
         #[error("engine: {0}")]
-        struct Middle(#[source] io::Error);
-        let error = Outer(Middle(io::Error::other("refused")));
+        struct Middle(#[source] Inner);
+        #[derive(Debug, thiserror::Error)]
+        #[error("refused")]
+        struct Inner;
+        let error = Outer(Middle(Inner));
         assert_eq!(chain(&error), "cannot record: engine: refused");
     }
 }
