@@ -8,9 +8,10 @@ use lockkeeper_host::command::Command;
 
 use super::{
     Refusal, SlotError, Slots,
-    files::{FILES, IN_INITRD, MENU, SAVED_ENTRY, default_of, put},
+    files::{FILES, IN_INITRD, MENU, SAVED_ENTRY, default_of},
     kernel::release,
     obstacles,
+    write::put,
 };
 use crate::storage::Adopted;
 

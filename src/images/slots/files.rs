@@ -1,11 +1,5 @@
 //! The files that make a machine ready for image slots.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
-
-use lockkeeper_host::state_file;
-
-use super::SlotError;
-
 /// Each of our files, where it is put, and what for. The last one is for GRUB alone.
 pub(super) const FILES: [(&str, &str, &str); 3] = [
     (
@@ -39,14 +33,4 @@ pub(super) fn default_of(menu: &str) -> Option<&str> {
     let mut values =
         lines.filter_map(|rest| rest.strip_suffix('"')).filter(|value| *value != "${next_entry}");
     values.next().filter(|_| values.next().is_none())
-}
-
-/// Writes a file durably, in a folder that is made if need be.
-pub(super) fn put(path: &Path, text: &[u8], mode: u32) -> Result<(), SlotError> {
-    let failed = || SlotError::io(format!("write {}", path.display()));
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(failed())?;
-    }
-    state_file::replace(path, text, mode).map_err(failed())?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed())
 }

@@ -10,7 +10,7 @@ use lockkeeper_core::{images::Here, packages::deb_version};
 use lockkeeper_host::{command::Command, mounts};
 use rustix::system::uname;
 
-use super::{Refusal, SlotError, Slots, files, room::room};
+use super::{Refusal, SlotError, Slots, files, room::room, write::put};
 use crate::storage::{image, tree::Tree};
 
 /// What an initrd has when the machine was made ready before it was made.
@@ -159,13 +159,13 @@ impl Slots {
         for path in files::IN_INITRD {
             let own = self.place.own(path);
             let text = fs::read(&own).map_err(SlotError::io(format!("read {}", own.display())))?;
-            files::put(
+            put(
                 &folder.join(path.trim_start_matches(CONFIG).trim_start_matches('/')),
                 &text,
                 0o755,
             )?;
         }
-        files::put(&folder.join("conf.d/zz-lockkeeper"), CHOICE.as_bytes(), 0o644)
+        put(&folder.join("conf.d/zz-lockkeeper"), CHOICE.as_bytes(), 0o644)
     }
 }
 

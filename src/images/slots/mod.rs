@@ -15,6 +15,7 @@ mod refusal;
 mod room;
 mod stage;
 mod trial;
+mod write;
 
 pub use self::{obstacles::Obstacle, refusal::Refusal, trial::Held};
 
