@@ -44,7 +44,7 @@ pub enum KexecError {
     Program(#[from] Untrusted),
     /// It said no.
     #[error("kexec {0}")]
-    Failed(String),
+    Failed(scripts::Complaint),
     /// It said yes, and the kernel has nothing.
     #[error("kexec has loaded nothing")]
     Nothing,

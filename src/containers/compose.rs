@@ -50,7 +50,7 @@ pub enum ComposeError {
     #[error(transparent)]
     Run(#[from] OneshotError),
     #[error("Compose {0}")]
-    Failed(String),
+    Failed(scripts::Complaint),
     #[error("Compose does not say what it would be made by")]
     NoHash,
     #[error("its files, or their variables, are not those it was made by")]

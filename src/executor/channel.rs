@@ -33,6 +33,8 @@ use lockkeeper_host::{
 use lockkeeper_packages::{self as packages, PackageError, PackageManager, package_manager, plans};
 use semver::Version;
 
+use crate::packages::objection::Objection;
+
 /// Where the agent puts what it has fetched, on an installed system.
 pub(crate) const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
 
@@ -325,11 +327,11 @@ pub fn against(
     layout: &Layout,
     id: &PlanId,
     now: Timestamp,
-) -> Result<Option<String>, PackageError> {
+) -> Result<Option<Objection>, PackageError> {
     let Some(source) = plans::source(layout, id)? else {
-        return Ok(Some("a channel is followed, and it is of no release: check again".to_owned()));
+        return Ok(Some(Objection::NoRelease));
     };
-    Ok(places.recall()?.against(&source, now).map(|obstacle| obstacle.to_string()))
+    Ok(places.recall()?.against(&source, now).map(Objection::Release))
 }
 
 /// A plan is rolled back: its release is not tried again here.

@@ -3,6 +3,7 @@
 use lockkeeper_boot::kexec::KexecError;
 use lockkeeper_containers::ContainerError;
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
+use lockkeeper_images::{image_plan::ImageError, slots::SlotError};
 use lockkeeper_packages::PackageError;
 use lockkeeper_stale::LookError;
 use lockkeeper_systemd::{SystemdError, this_boot::BootError};
@@ -43,14 +44,6 @@ pub enum WorkloadError {
     /// A file of ours.
     #[error(transparent)]
     Record(#[from] StateFileError),
-    /// What a user runs.
-    #[error("what {user} runs without root cannot be seen: {why}")]
-    User {
-        /// Whose.
-        user: String,
-        /// Why not.
-        why: String,
-    },
     /// A registry has sent something else than it was asked for.
     #[error("{name} is not there after it was pulled")]
     NoImage {
@@ -63,10 +56,13 @@ pub enum WorkloadError {
     /// An upgrade of the distribution is not done.
     #[error(transparent)]
     Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmError),
+    /// The state of the slots cannot be read.
+    #[error(transparent)]
+    Slots(SlotError),
     /// A slot could not be written.
-    #[error("{0}")]
-    Slots(String),
+    #[error(transparent)]
+    Image(ImageError),
     /// Checks of the admin's own cannot be made: without them nothing is begun.
-    #[error("{0}")]
-    Checks(String),
+    #[error("{}", .0.join("; "))]
+    Checks(Vec<String>),
 }

@@ -58,7 +58,10 @@ pub(crate) enum ArrivalError {
     Unit(#[from] OwnUnitError),
     /// What the unit said.
     #[error("the image: it {0}")]
-    Undone(String),
+    Undone(lockkeeper_systemd::scripts::Complaint),
+    /// The unit's output has no answer.
+    #[error("the image: it has not said what is missing")]
+    NoAnswer,
 }
 
 /// What is missing of the image of a plan.
@@ -86,7 +89,7 @@ pub async fn lacks(
     let answer: Option<Answer> = state_file::read(&arrive::answer_file(layout), arrive::SCHEMA)?;
     match answer {
         Some(Answer { plan, lacks, .. }) if plan == *id => Ok(lacks),
-        _ => Err(ArrivalError::Undone("has not said what is missing".to_owned())),
+        _ => Err(ArrivalError::NoAnswer),
     }
 }
 

@@ -13,7 +13,7 @@ use lockkeeper_api::{
 };
 use lockkeeper_core::{
     channel::{followed::Memory, paced::Paced},
-    container_images::pull,
+    container_images::{pull, recreate::CycleState},
     cycle::{hook::Point, progress::Progress},
     packages::{
         canary::Ripe,
@@ -189,7 +189,7 @@ impl ExecutorMethods for Admitted {
     /// Waits for nobody: it changes nothing.
     async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
         json(&match maybe_plan_id(plan)? {
-            Some(plan) => apply::objection(&self.context, &plan).await?,
+            Some(plan) => apply::objection(&self.context, &plan).await?.map(|why| why.to_string()),
             None => {
                 done(image_plan::against_reboot(&self.context.layout))?.map(|why| why.to_string())
             }
@@ -210,7 +210,7 @@ impl ExecutorMethods for Admitted {
         let plan = plan_id(plan)?;
         let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
-            return json(&ApplyReport::Refused { reason });
+            return json(&ApplyReport::Refused { reason: reason.to_string() });
         }
         if packages(ImagePlan::of(&self.context.layout, &plan))?.is_some() {
             let reason = "a whole system is tried by a boot, and not installed".to_owned();
@@ -224,7 +224,7 @@ impl ExecutorMethods for Admitted {
         let (plan, boot_id) = (plan_id(plan)?, valid_boot_id(boot_id)?);
         let _turn = self.packages.preempt().await;
         if let Some(reason) = apply::objection(&self.context, &plan).await? {
-            return json(&RebootReport::NotReady { reason });
+            return json(&RebootReport::NotReady { reason: reason.to_string() });
         }
         if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
             if let Some(refused) = done(request::packages_forbid(&self.context).await)? {
@@ -332,8 +332,9 @@ impl ExecutorMethods for Admitted {
 
     async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
         let plan = maybe_plan_id(plan)?;
+        let cycle = if or_undone { CycleState::Failed } else { CycleState::Running };
         // First: what is gone back to is to be looked at.
-        let recreated = done(recreate::verify(&self.context, or_undone).await)?;
+        let recreated = done(recreate::verify(&self.context, cycle).await)?;
         let HealthReport { mut failing, missing, awaited, .. } =
             done(verify::verify(&self.context).await)?;
         failing.extend(recreated);
@@ -383,6 +384,7 @@ impl ExecutorMethods for Admitted {
     async fn reboot(&self, boot_id: &str, by_hand: bool) -> Result<Json<RebootReport>, Error> {
         let boot_id = valid_boot_id(boot_id)?;
         let _turn = self.workloads.lock().await;
-        json(&done(request::reboot(&self.context, boot_id, by_hand).await)?)
+        let requester = if by_hand { soft::Requester::Person } else { soft::Requester::Cycle };
+        json(&done(request::reboot(&self.context, boot_id, requester).await)?)
     }
 }

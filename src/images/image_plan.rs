@@ -21,6 +21,7 @@ use lockkeeper_systemd::{
     Systemd, SystemdError,
     login::Rebooting,
     own_unit::{OwnUnit, OwnUnitError},
+    scripts::Complaint,
     this_boot::BootError,
 };
 use zbus::Connection;
@@ -109,7 +110,7 @@ pub enum ImageError {
     Unit(#[from] OwnUnitError),
     /// What it said.
     #[error("{UNIT} {0}")]
-    Undone(String),
+    Undone(Complaint),
     /// What is to be kept does not run.
     #[error("image {0} does not run")]
     Away(String),

@@ -69,7 +69,7 @@ async fn one(
     let ended = scripts::run(bus, &order).await;
     let ended = ended.map_err(|error| format!("cannot be run: {}", chain(&error)))?;
     match ended.complaint() {
-        Some(complaint) => Err(complaint),
+        Some(complaint) => Err(complaint.to_string()),
         None => Ok(yes(ended.end, &ended.said)),
     }
 }

@@ -11,7 +11,10 @@ use lockkeeper_packages::{
     snapshot,
 };
 
-use super::run::{Run, RunError};
+use super::{
+    objection::Objection,
+    run::{Run, RunError},
+};
 use crate::{
     answer::{done, packages as answered},
     channel,
@@ -42,31 +45,26 @@ pub fn against(
     choice: Option<&str>,
     follows: Option<&channel::Places>,
     now: Timestamp,
-) -> Result<Option<String>, PackageError> {
+) -> Result<Option<Objection>, PackageError> {
     let result = plans::result(layout, id, Way::There)?;
     let ended = matches!(result, Some(Outcome::Complete | Outcome::Failed { .. }));
     if ended || plans::is_under_way(layout, id)? {
         return Ok(None);
     }
     let Some(choice) = choice else {
-        let why = "the configuration cannot be read (rebootctl config check says why)";
-        return Ok(Some(why.to_owned()));
+        return Ok(Some(Objection::NoRules));
     };
     if plans::choice(layout, id)?.as_deref() == Some(choice) {
         return follows.map_or(Ok(None), |places| channel::against(places, layout, id, now));
     }
-    let short = id.short();
     if !plans::exists(layout, id) {
-        return Ok(Some(format!("plan {short} is not staged: a newer plan may have replaced it")));
+        return Ok(Some(Objection::NotStaged(id.clone())));
     }
-    Ok(Some(format!(
-        "plan {short} was not chosen by the rules in force (after a change of the configuration: \
-         systemctl reload lockkeeperd)"
-    )))
+    Ok(Some(Objection::OtherRules(id.clone())))
 }
 
 /// What the rules in force have against beginning a plan.
-pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<String>, Error> {
+pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<Objection>, Error> {
     let rules = Rules::read(&context.config);
     let choice = rules.as_ref().map(|rules| rules.choice.as_str());
     let follows = rules.as_ref().is_some_and(|rules| rules.channel.is_some());
@@ -75,15 +73,15 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<S
     let refused = answered(against(layout, id, choice, follows, clock::wall()))?;
     match answered(ImagePlan::of(layout, id))? {
         _ if refused.is_some() => Ok(refused),
-        Some(image) => Ok(done(image.against())?.map(|why| why.to_string())),
+        Some(image) => Ok(done(image.against())?.map(Objection::Slots)),
         None if answered(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
         None => {
-            let volatile = forgets::volatile(layout).map(|why| why.to_string());
+            let volatile = forgets::volatile(layout).map(Objection::Volatile);
             // The package manager itself would say so when the node is drained.
             let refusal = answered(package_manager::of(layout))?.against().await;
-            match volatile.or(refusal.map(|why| why.to_string())) {
+            match volatile.or(refusal.map(Objection::Packages)) {
                 Some(why) => Ok(Some(why)),
-                None => Ok(done(image_plan::against_packages(layout))?.map(|why| why.to_string())),
+                None => Ok(done(image_plan::against_packages(layout))?.map(Objection::Slots)),
             }
         }
     }

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::{
-    error::chain,
-    packages::denied::{Denials, Lift},
-};
+use lockkeeper_core::packages::denied::{Denials, Lift};
 use lockkeeper_host::{clock, os_release};
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::{apt::upgrade, faulty};
@@ -49,7 +46,7 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
     }
     for id in &lift.plans {
         if let Some(plan) = ImagePlan::of(&context.layout, id)? {
-            plan.forgive(bus).await.map_err(|error| WorkloadError::Slots(chain(&error)))?;
+            plan.forgive(bus).await.map_err(WorkloadError::Image)?;
         }
     }
     for version in &lift.releases {

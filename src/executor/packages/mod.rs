@@ -6,6 +6,7 @@ pub mod check;
 pub mod denied;
 pub mod describe;
 mod follower;
+pub mod objection;
 pub mod old_kernels;
 pub mod repair;
 pub mod rollback;

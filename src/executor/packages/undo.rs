@@ -4,7 +4,7 @@ use lockkeeper_api::{
     error::Error,
     executor::{UndoAnswer, UndoReport},
 };
-use lockkeeper_core::error::chain;
+use lockkeeper_core::{container_images::recreate::CycleState, error::chain};
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::plans::{self, Outcome, Way};
 
@@ -36,7 +36,7 @@ pub(crate) async fn roll_back_failed(
     // `finish` tries again, when the rollback may have freed space.
     let _ = done(channel::deny(&context.channel, run.layout, run.id));
     // Containers that cannot be rolled back now keep the node from being healthy.
-    let _ = done(recreate::verify(context, true).await);
+    let _ = done(recreate::verify(context, CycleState::Failed).await);
     let report = match packages(ImagePlan::of(run.layout, run.id))? {
         Some(image) => done(image.undo(run.bus).await).map(|()| UndoReport::Undone)?,
         None => undo_and_reset_units(context, run).await?,

@@ -3,7 +3,12 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use lockkeeper_core::{digest::hex, error::chain, packages::unfinished::Unfinished, time::BootId};
+use lockkeeper_core::{
+    digest::hex,
+    error::chain,
+    packages::unfinished::{RebootObstacle, Unfinished},
+    time::BootId,
+};
 use lockkeeper_host::{clock, layout::Layout, state_file};
 use lockkeeper_packages::{
     Condition,
@@ -65,9 +70,11 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
 ///
 /// # Errors
 /// When it cannot be determined.
-pub(crate) async fn against_reboot(context: &Context) -> Result<Option<String>, WorkloadError> {
+pub(crate) async fn against_reboot(
+    context: &Context,
+) -> Result<Option<RebootObstacle>, WorkloadError> {
     let condition = package_manager::condition(&context.layout).await?;
-    Ok(begun(context, condition).await?.against_reboot().map(|obstacle| obstacle.to_string()))
+    Ok(begun(context, condition).await?.against_reboot())
 }
 
 /// Who is at work, and what was begun and not finished.

@@ -2,12 +2,12 @@
 //! and did not come up is not started so again, so that is written down before the request.
 
 use lockkeeper_boot::{
-    boot_loader::{self, Start},
+    boot_loader::{self, LoaderError, Start},
     kexec,
 };
 use lockkeeper_core::{
     error::chain,
-    reboot::kexec::{Note, SCHEMA, StartedBy},
+    reboot::kexec::{KexecObstacle, Note, SCHEMA, StartedBy},
     time::BootId,
 };
 use lockkeeper_host::{boot, state_file};
@@ -41,15 +41,28 @@ fn keep(context: &Context, note: &Note) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// What would be started; an error says in words why nothing may be.
-pub fn next(context: &Context) -> Result<Start, String> {
+/// Why no kernel may be started by kexec.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoKexec {
+    #[error(transparent)]
+    Machine(kexec::Obstacle),
+    #[error(transparent)]
+    Loader(LoaderError),
+    #[error("{}", chain(.0))]
+    Note(WorkloadError),
+    #[error(transparent)]
+    Earlier(KexecObstacle),
+}
+
+/// What would be started.
+pub fn next(context: &Context) -> Result<Start, NoKexec> {
     if let Some(why) = kexec::obstacle(&context.layout) {
-        return Err(why.to_string());
+        return Err(NoKexec::Machine(why));
     }
-    let next = boot_loader::next_start(&context.layout).map_err(|why| why.to_string())?;
-    let (note, now) = noted(context).map_err(|error| chain(&error))?;
+    let next = boot_loader::next_start(&context.layout).map_err(NoKexec::Loader)?;
+    let (note, now) = noted(context).map_err(NoKexec::Note)?;
     match note.against(&now, &next.kernel.to_string_lossy()) {
-        Some(why) => Err(why.to_string()),
+        Some(why) => Err(NoKexec::Earlier(why)),
         None => Ok(next),
     }
 }

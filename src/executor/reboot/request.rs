@@ -7,30 +7,33 @@ use lockkeeper_images::image_plan;
 use lockkeeper_systemd::login::Rebooting;
 use tracing::{info, warn};
 
-use super::{kexec, soft};
+use super::{
+    kexec,
+    soft::{self, Requester},
+};
 use crate::{context::Context, error::WorkloadError, packages::unfinished, workloads::record};
 
 /// Asks logind to reboot, if `boot_id` is still the running boot: a request that was delayed, or
-/// given twice, never reboots the next boot. By a short way where that is allowed and enough; `by_hand`:
-/// never.
+/// given twice, never reboots the next boot. By a short way where that is allowed and enough, and no
+/// person has asked for it.
 pub async fn reboot(
     context: &Context,
     boot_id: &str,
-    by_hand: bool,
+    requester: Requester,
 ) -> Result<RebootReport, WorkloadError> {
     if context.systemd.this_boot().await?.0 != boot_id {
         return Ok(RebootReport::AlreadyHappened);
     }
     let against = image_plan::against_reboot(&context.layout);
-    if let Some(reason) = against.map_err(|error| WorkloadError::Slots(chain(&error)))? {
+    if let Some(reason) = against.map_err(WorkloadError::Slots)? {
         warn!("no reboot: {reason}");
         return Ok(RebootReport::Refused { reason: reason.to_string() });
     }
     if let Some(refused) = packages_forbid(context).await? {
         return Ok(refused);
     }
-    record::renew(context, true).await;
-    Ok(match leave(context, by_hand).await? {
+    record::renew(context, record::Before::Reboot).await;
+    Ok(match leave(context, requester).await? {
         Rebooting::Accepted => {
             info!("logind accepted the reboot");
             RebootReport::Accepted
@@ -50,12 +53,12 @@ pub(crate) async fn packages_forbid(
     let reason = unfinished::against_reboot(context).await?;
     Ok(reason.map(|reason| {
         warn!("no reboot: {reason}");
-        RebootReport::Refused { reason }
+        RebootReport::Refused { reason: reason.to_string() }
     }))
 }
 
-async fn leave(context: &Context, by_hand: bool) -> Result<Rebooting, WorkloadError> {
-    let short = match soft::way(context, by_hand).await {
+async fn leave(context: &Context, requester: Requester) -> Result<Rebooting, WorkloadError> {
+    let short = match soft::way(context, requester).await {
         Some((Way::Soft, seen)) => Some(softly(context, seen).await),
         Some((way, seen)) => {
             info!("{}", way.verdict().text);

@@ -91,8 +91,17 @@ pub struct Seen {
     pub next: Option<Start>,
 }
 
+/// Who asks for a reboot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Requester {
+    /// The update cycle.
+    Cycle,
+    /// A person, by hand.
+    Person,
+}
+
 /// How the reboot is made, and by what that was decided; `None` where there is no choice.
-pub async fn way(context: &Context, by_hand: bool) -> Option<(Way, Seen)> {
+pub async fn way(context: &Context, requester: Requester) -> Option<(Way, Seen)> {
     if allowed(context) == Fast::Never {
         return None;
     }
@@ -100,7 +109,7 @@ pub async fn way(context: &Context, by_hand: bool) -> Option<(Way, Seen)> {
     let flag = flag::fingerprint(&context.layout);
     let stale = stale::report(context).await;
     let packages = evidence::reboot_evidence(&context.layout).await;
-    let Decided { way, reasons, next } = decide(context, &packages, &stale, by_hand).await;
+    let Decided { way, reasons, next } = decide(context, &packages, &stale, requester).await;
     Some((way, Seen { reasons, flag, next }))
 }
 
@@ -118,7 +127,7 @@ pub(crate) async fn outlook(
     if !matches!(asked, Evidence::Yes { .. }) {
         return None;
     }
-    Some(decide(context, &packages, stale, false).await.way.verdict())
+    Some(decide(context, &packages, stale, Requester::Cycle).await.way.verdict())
 }
 
 /// What root's configuration allows; one that cannot be read allows nothing.
@@ -137,18 +146,19 @@ async fn decide(
     context: &Context,
     packages: &Evidence,
     stale: &Result<Report, WorkloadError>,
-    by_hand: bool,
+    requester: Requester,
 ) -> Decided {
     let decided = async {
         let packages = unanswered(context, packages.clone()).await?;
         let tried = noted(context).await?.map_or_else(Vec::new, |(note, _)| note.reasons);
         let services = stale::evidence(stale);
+        let by_hand = requester == Requester::Person;
         let known = Known { packages: &packages, services: &services, tried: &tried, by_hand };
         let (mut way, mut next) = (reboot_kind::way(&known, obstacle(context).await), None);
         if allowed(context) == Fast::Kexec && way != Way::Soft {
             let found = kexec::next(context);
             let kernel = found.as_ref().map(|next| next.kernel.display().to_string());
-            way = reboot_kind::by_kexec(way, &known, kernel.map_err(Clone::clone));
+            way = reboot_kind::by_kexec(way, &known, kernel.map_err(ToString::to_string));
             next = found.ok().filter(|_| matches!(way, Way::Kexec { .. }));
         }
         Ok::<_, WorkloadError>(Decided { way, reasons: reboot_kind::reasons(&known), next })

@@ -86,7 +86,8 @@ async fn work(runtime: &Path, order: Order) -> Result<Answer, AsUserError> {
     Ok(match task {
         Task::Record => Answer::Recorded(Box::new(record::observe(&context).await?)),
         Task::Renew { record, leaving } => {
-            Answer::Recorded(Box::new(record::renewed(&context, *record, leaving).await?))
+            let before = if leaving { record::Before::Reboot } else { record::Before::Restore };
+            Answer::Recorded(Box::new(record::renewed(&context, *record, before).await?))
         }
         Task::Restore { record, grace_secs } => {
             let grace = Duration::from_secs(grace_secs);

@@ -1,9 +1,19 @@
 //! One of the admin's checks, ready to be run.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use lockkeeper_config::probes::Probe;
 use lockkeeper_core::workloads::check::{Answer, Finding};
+use lockkeeper_systemd::scripts::Unrunnable;
+
+/// What the failure of a check means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Weight {
+    /// The node is not healthy.
+    Required,
+    /// It is only reported.
+    Wanted,
+}
 
 /// One check to be made.
 pub(crate) enum Check {
@@ -34,23 +44,28 @@ pub(crate) struct Program {
 /// A check by a program; by none, where it may not be executed.
 pub(crate) fn program_check(
     name: String,
-    required: bool,
+    weight: Weight,
     unit: String,
-    argv: Result<Vec<String>, String>,
+    argv: Result<Vec<String>, Unrunnable>,
     limit: Duration,
 ) -> Check {
+    let required = weight == Weight::Required;
     match argv {
         Ok(argv) => Check::Program(Program { name, required, unit, argv, limit }),
-        Err(why) => cannot_run(name, required, &why),
+        Err(why) => cannot_run(name, weight, &why),
     }
 }
 
 /// A check that may not be executed.
-pub(crate) fn cannot_run(name: String, required: bool, why: &str) -> Check {
+pub(crate) fn cannot_run(name: String, weight: Weight, why: &dyn Display) -> Check {
     let text = format!("{name} cannot be run: {why}");
-    unable(name, required, text)
+    unable(name, weight, text)
 }
 
-pub(super) fn unable(name: String, required: bool, text: String) -> Check {
-    Check::Unable(Finding { name, required, answer: Answer::Unable(text) })
+pub(super) fn unable(name: String, weight: Weight, text: String) -> Check {
+    Check::Unable(Finding {
+        name,
+        required: weight == Weight::Required,
+        answer: Answer::Unable(text),
+    })
 }

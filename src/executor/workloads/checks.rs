@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 
 use super::{
     boot_complete,
-    check::{Check, Program, program_check, unable},
+    check::{Check, Program, Weight, program_check, unable},
     foreign_checks, network_probe,
 };
 use crate::context::Context;
@@ -72,7 +72,7 @@ fn all(root: &Path) -> Vec<Check> {
             debug!("{errors}");
             let text = "the probes are not known: the configuration cannot be read (rebootctl \
                         config check says why)";
-            checks.push(unable("the probes".to_owned(), true, text.to_owned()));
+            checks.push(unable("the probes".to_owned(), Weight::Required, text.to_owned()));
             Settings::default()
         }
     };
@@ -81,7 +81,7 @@ fn all(root: &Path) -> Vec<Check> {
         let unit = format!("lockkeeper-check-{name}.service");
         let name = format!("check {name}");
         let argv = program.map(|path| vec![path.to_string_lossy().into_owned()]);
-        checks.push(program_check(name, true, unit, argv, limit));
+        checks.push(program_check(name, Weight::Required, unit, argv, limit));
     }
     if settings.verify.foreign_checks {
         checks.extend(foreign_checks::find(root, limit));

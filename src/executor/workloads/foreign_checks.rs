@@ -10,9 +10,9 @@ use std::{
 };
 
 use lockkeeper_host::trust;
-use lockkeeper_systemd::scripts;
+use lockkeeper_systemd::scripts::{self, Unrunnable};
 
-use super::check::{Check, cannot_run, program_check};
+use super::check::{Check, Weight, cannot_run, program_check};
 
 const GREENBOOT: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
 const HEALTH_CHECKER: [&str; 3] =
@@ -28,22 +28,21 @@ pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
     let config = config.ok().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let disabled = disabled_in(&config);
     for folder in GREENBOOT {
-        for (set, required) in [("required.d", true), ("wanted.d", false)] {
+        for (set, weight) in [("required.d", Weight::Required), ("wanted.d", Weight::Wanted)] {
             let folder = Path::new(folder).join(set);
             match scripts_in(&root.join(&folder)) {
                 Err(error) => {
                     let name = format!("check {}", Path::new("/").join(&folder).display());
-                    checks.push(cannot_run(name, required, &error.to_string()));
+                    checks.push(cannot_run(name, weight, &error));
                 }
                 Ok(names) => {
                     let names = names.into_iter().filter(|name| !disabled.contains(&name.as_str()));
                     checks.extend(names.map(|name| {
                         let path = folder.join(name);
-                        let program =
-                            trust::trusted_file(root, &path).map_err(|why| why.to_string());
+                        let program = trust::trusted_file(root, &path).map_err(Unrunnable::from);
                         let argv =
                             program.map(|program| vec!["/bin/bash".to_owned(), text(&program)]);
-                        check(&path, required, argv, limit)
+                        check(&path, weight, argv, limit)
                     }));
                 }
             }
@@ -52,7 +51,7 @@ pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
     for folder in HEALTH_CHECKER {
         checks.extend(scripts::find(root, &[PathBuf::from(folder)]).into_iter().map(|found| {
             let argv = found.program.map(|program| vec![text(&program), "check".to_owned()]);
-            check(&found.path, true, argv, limit)
+            check(&found.path, Weight::Required, argv, limit)
         }));
     }
     checks
@@ -62,12 +61,17 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn check(path: &Path, required: bool, argv: Result<Vec<String>, String>, limit: Duration) -> Check {
+fn check(
+    path: &Path,
+    weight: Weight,
+    argv: Result<Vec<String>, Unrunnable>,
+    limit: Duration,
+) -> Check {
     let path = path.to_string_lossy();
     let sane = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
     let name_of_unit = path.replace(|letter: char| !sane(letter), "-");
     let unit = format!("lockkeeper-check-{name_of_unit}.service");
-    program_check(format!("check /{path}"), required, unit, argv, limit)
+    program_check(format!("check /{path}"), weight, unit, argv, limit)
 }
 
 /// Names that end in `.sh`, sorted. Their letters are those of a unit's name, or they are not taken.

@@ -51,7 +51,7 @@ fn answer(label: &str, ended: &Ended) -> Answer {
         End::Status(status) if status == i32::from(PROBE_NOT_RUN) => not_run(label, output),
         // All probes together have a limit, too.
         End::Late(_) => Answer::Bad(format!("{label}: no answer in time")),
-        _ => not_run(label, &ended.complaint().unwrap_or_default()),
+        _ => not_run(label, &ended.complaint().map(|why| why.to_string()).unwrap_or_default()),
     }
 }
 

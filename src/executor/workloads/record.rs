@@ -50,21 +50,29 @@ pub async fn record(context: &Context) -> Result<(), WorkloadError> {
     Ok(())
 }
 
+/// What follows the renewal of a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Before {
+    /// The machine reboots.
+    Reboot,
+    /// Workloads are restored.
+    Restore,
+}
+
 /// Brings the record up to date that was taken in this boot: packages take their time, and people go on working
-/// meanwhile. `leaving`: the machine is about to reboot. Without, the record is as it was; that keeps nothing
-/// waiting.
-pub(crate) async fn renew(context: &Context, leaving: bool) {
+/// meanwhile. If that fails, the record stays as it was, and nothing waits for it.
+pub(crate) async fn renew(context: &Context, before: Before) {
     let renewed = async {
         let Some(record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
             return Ok(());
         };
         // What is stopped from the hooks before a reboot on is to come back.
-        let due = leaving || !record.settled;
+        let due = before == Before::Reboot || !record.settled;
         if !due || record.boot_id != context.systemd.this_boot().await?.0 {
             return Ok(());
         }
-        let record = users::renew(context, record, leaving).await?;
-        state_file::write(&context.record, &renewed(context, record, leaving).await?)?;
+        let record = users::renew(context, record, before).await?;
+        state_file::write(&context.record, &renewed(context, record, before).await?)?;
         Ok::<(), WorkloadError>(())
     };
     match timeout(RENEWING, renewed).await {
@@ -82,13 +90,13 @@ pub(crate) async fn renew(context: &Context, leaving: bool) {
 pub(crate) async fn renewed(
     context: &Context,
     record: Record,
-    leaving: bool,
+    before: Before,
 ) -> Result<Record, WorkloadError> {
     let (now, boot) = look_around(context).await?;
     let seen = meanwhile::look(context, &record, &now).await?;
     let now = now.without_restarted(&record, &seen);
     let record = if record.settled { record } else { record.without_stopped(&now, &seen, &boot) };
-    Ok(if leaving { record.with_news(now) } else { record.without_started(&now) })
+    Ok(if before == Before::Reboot { record.with_news(now) } else { record.without_started(&now) })
 }
 
 /// What runs, of the system or of the user whose process this is.
@@ -111,8 +119,8 @@ async fn look_around(context: &Context) -> Result<(Record, Boot), WorkloadError>
 /// The names of the admin's checks that fail before anything is done.
 async fn failing_checks(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let findings = checks::look(context).await;
-    let failing =
-        check::beforehand(&findings).map_err(|unable| WorkloadError::Checks(unable.join("; ")))?;
+    let failing = check::beforehand(&findings)
+        .map_err(|unable| WorkloadError::Checks(unable.into_iter().map(str::to_owned).collect()))?;
     for (_, sentence) in &failing {
         warn!("{sentence}; as it fails before the update, it is not held against it");
     }

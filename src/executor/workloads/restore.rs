@@ -51,7 +51,7 @@ const RELOAD: &str = "daemon-reload";
 /// of before, and gives those with a time limit of their own the time to become healthy. Answers with what it
 /// started. What does not come up is tried [`again`], and left to `Verify` to judge.
 pub async fn restore(context: &Context, grace: Duration) -> Result<Vec<String>, WorkloadError> {
-    record::renew(context, false).await;
+    record::renew(context, record::Before::Restore).await;
     let Some(record) = record_file::load(context)? else {
         info!("there is no record: nothing to restore");
         return Ok(Vec::new());

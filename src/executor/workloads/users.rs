@@ -26,7 +26,10 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::order::{Answer, Order, Task};
+use super::{
+    order::{Answer, Order, Task},
+    record::Before,
+};
 use crate::{context::Context, error::WorkloadError};
 
 /// So many are asked at once.
@@ -92,8 +95,9 @@ async fn patiently(context: &Context, user: &Lingering) -> Result<Option<Record>
 pub(crate) async fn renew(
     context: &Context,
     mut record: Record,
-    leaving: bool,
+    next: Before,
 ) -> Result<Record, WorkloadError> {
+    let leaving = next == Before::Reboot;
     if context.users.is_empty() {
         return Ok(record);
     }

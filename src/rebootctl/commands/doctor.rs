@@ -290,7 +290,7 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
             let program = Path::new(argv.first()?);
             Some((
                 format!("probe {}", probe.name),
-                trust::trusted(root, program).map_err(|why| why.to_string()),
+                trust::trusted(root, program).map_err(scripts::Unrunnable::from),
             ))
         }
         Asked::Http { .. } | Asked::Tcp(_) => None,

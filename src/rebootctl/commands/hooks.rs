@@ -90,7 +90,7 @@ fn look(root: &Path, settings: &Hooks) -> Vec<Hook> {
                 file: root.join(path).display().to_string(),
                 timeout_secs: settings.limit(&full).as_secs(),
                 advisory: !point.is_asked() || settings.is_advisory(&full),
-                problem: program.err(),
+                problem: program.err().map(|why| why.to_string()),
                 name,
             }
         })

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::trust::trusted;
+use lockkeeper_host::trust::{Untrusted, trusted};
 
 /// Endings of what package managers and editors leave beside a file.
 const LEFT_BEHIND: [&str; 12] = [
@@ -24,15 +24,29 @@ const LEFT_BEHIND: [&str; 12] = [
     ".ucf-old",
 ];
 
+/// Why an entry of a set may not be executed.
+#[derive(Debug, thiserror::Error)]
+pub enum Unrunnable {
+    /// The entry stands for a folder that cannot be listed.
+    #[error("the folder cannot be read: {0}")]
+    Folder(io::Error),
+    /// Its name cannot be part of a unit's name.
+    #[error("its name is not made of letters, digits, \".\", \"_\" and \"-\" alone")]
+    Name,
+    /// Root must not run the file.
+    #[error(transparent)]
+    Untrusted(#[from] Untrusted),
+}
+
 /// An entry of a set.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Found {
     /// Its name.
     pub name: String,
     /// Where it is.
     pub path: PathBuf,
     /// What to execute, or why it may not be executed: a failure, since somebody put it there to be.
-    pub program: Result<PathBuf, String>,
+    pub program: Result<PathBuf, Unrunnable>,
 }
 
 /// The programs in `folders` below `root`, the weakest folder first, sorted by name. Copies that editors
@@ -50,26 +64,22 @@ pub fn find(root: &Path, folders: &[PathBuf]) -> Vec<Found> {
             Err(error) => unreadable.push(Found {
                 name: folder.display().to_string(),
                 path: folder.clone(),
-                program: Err(format!("the folder cannot be read: {error}")),
+                program: Err(Unrunnable::Folder(error)),
             }),
         }
     }
     found.retain(|_, path| !is_masked(&root.join(path)));
     let found = found.into_iter().map(|(name, path)| Found {
         program: if is_sane(&name) {
-            trusted(root, &path).map_err(|why| why.to_string())
+            trusted(root, &path).map_err(Unrunnable::from)
         } else {
-            Err(odd())
+            Err(Unrunnable::Name)
         },
         path,
         name: name.escape_debug().to_string(),
     });
     unreadable.extend(found);
     unreadable
-}
-
-fn odd() -> String {
-    "its name is not made of letters, digits, \".\", \"_\" and \"-\" alone".to_owned()
 }
 
 fn names(folder: &Path) -> io::Result<Vec<String>> {
@@ -121,7 +131,7 @@ mod tests {
         let short = |text: String| text.replace(&prefix, "");
         let all = find(root, &folders("health.d")).into_iter().map(|found| {
             let program = found.program.map(|path| short(path.display().to_string()));
-            (found.name, program.map_err(short))
+            (found.name, program.map_err(|why| short(why.to_string())))
         });
         all.collect()
     }

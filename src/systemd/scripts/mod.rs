@@ -19,7 +19,7 @@ use crate::oneshot::{self, Oneshot, OneshotError};
 mod folders;
 mod tail;
 
-pub use folders::{Found, find};
+pub use folders::{Found, Unrunnable, find};
 
 /// The environment of each, whatever ours is.
 const ENVIRONMENT: [&str; 3] = [
@@ -96,16 +96,20 @@ impl fmt::Display for End {
     }
 }
 
+/// How a program failed, with the last lines of its output. The text follows the program's name.
+#[derive(Debug, thiserror::Error)]
+#[error("{end}{}{last_lines}", if last_lines.is_empty() { "" } else { ": " })]
+pub struct Complaint {
+    end: End,
+    last_lines: String,
+}
+
 impl Ended {
     /// What is wrong, to follow the program's name; none when it succeeded.
     #[must_use]
-    pub fn complaint(&self) -> Option<String> {
-        let said = tail::last_lines(&self.said);
-        match (self.end, said.is_empty()) {
-            (End::Well, _) => None,
-            (end, true) => Some(end.to_string()),
-            (end, false) => Some(format!("{end}: {said}")),
-        }
+    pub fn complaint(&self) -> Option<Complaint> {
+        (self.end != End::Well)
+            .then(|| Complaint { end: self.end, last_lines: tail::last_lines(&self.said) })
     }
 }
 
@@ -157,7 +161,9 @@ mod tests {
 
     #[test]
     fn a_complaint_says_how_it_ended_and_its_last_words() {
-        let said = |end, said: &str| Ended { end, said: said.to_owned() }.complaint();
+        let said = |end, said: &str| {
+            Ended { end, said: said.to_owned() }.complaint().map(|why| why.to_string())
+        };
         assert_eq!(said(End::Well, "all is well"), None);
         assert_eq!(
             said(End::Status(3), "looking\n\ndisk is full\n").unwrap(),

@@ -370,7 +370,9 @@ async fn what_was_not_chosen_by_the_rules_in_force_is_not_begun_and_what_was_beg
     let (_archive, system) = updated();
     let plan = staged(&system).await;
     let layout = &system.layout;
-    let by = |choice| against(layout, &plan.id, choice, None, clock::wall()).unwrap();
+    let by = |choice| {
+        against(layout, &plan.id, choice, None, clock::wall()).unwrap().map(|why| why.to_string())
+    };
     let against = |choice| by(Some(choice));
     assert_eq!(against("of the test"), None);
     assert!(by(None).unwrap().contains("the configuration cannot be read"));

@@ -322,7 +322,11 @@ async fn a_channel_that_nobody_signs_any_more_stops_all_installs() {
     assert_eq!(of, Some(Version::new(1, 0, 0)));
     let until = plans::source(layout, &plan.id).unwrap().unwrap().until;
     let places = fleet.places();
-    let against = |now| verb::against(layout, &plan.id, Some(CHOICE), Some(&places), now).unwrap();
+    let against = |now| {
+        verb::against(layout, &plan.id, Some(CHOICE), Some(&places), now)
+            .unwrap()
+            .map(|why| why.to_string())
+    };
     assert_eq!(against(until - Duration::from_secs(1)), None);
     let said = against(until).unwrap();
     assert!(said.starts_with("the channel that release 1.0.0 is of has expired at "), "{said}");
@@ -424,8 +428,11 @@ async fn what_was_withdrawn_is_not_begun_whatever_the_archives_say_and_nothing_o
     fleet.release("1.0.0", &[("alpha", "1.1")]).await;
     let plan = fleet.check().await.0.plan.unwrap();
     let (layout, places) = (&fleet.node.layout, fleet.places());
-    let against =
-        || verb::against(layout, &plan.id, Some(CHOICE), Some(&places), clock::wall()).unwrap();
+    let against = || {
+        verb::against(layout, &plan.id, Some(CHOICE), Some(&places), clock::wall())
+            .unwrap()
+            .map(|why| why.to_string())
+    };
     assert_eq!(against(), None);
     fleet.list(|offers| offers[0].recalled = Some("eats disks".to_owned())).await;
     fleet.archive.forge();

@@ -134,10 +134,11 @@ async fn plan(
     Ok(changes)
 }
 
-/// Looks at what was recreated: what is not well is put back on its old image. `failed`: the cycle has
-/// failed, so that all of it is. Answers with sentences for images that did not do, as
+/// Looks at what was recreated: what is not well is put back on its old image. In a failed cycle,
+/// all of it is. Answers with sentences for images that did not do, as
 /// [`Journal::failing`] has them.
-pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, WorkloadError> {
+pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>, WorkloadError> {
+    let failed = matches!(cycle, CycleState::Failed);
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     let journal = read(context)?;
     let begun = journal.cycle == Some(record.taken);
@@ -151,7 +152,6 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
     } else {
         context.moving.try_lock()
     };
-    let cycle = if failed { CycleState::Failed } else { CycleState::Running };
     let Some(_turn) = turn else { return Ok(journal.failing(cycle)) };
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
@@ -163,7 +163,11 @@ pub async fn verify(context: &Context, failed: bool) -> Result<Vec<String>, Work
         return Ok(Vec::new());
     }
     for at in 0..work.journal.changes.len() {
-        let why = if failed { Some(WITH_IT.to_owned()) } else { work.wrong(at).await };
+        let why = if failed {
+            Some(WITH_IT.to_owned())
+        } else {
+            work.wrong(at).await.map(|why| why.to_string())
+        };
         if let Some(why) = why.filter(|_| is_taken(&work.journal.changes[at])) {
             work.go_back(at, Some(why)).await?;
         }

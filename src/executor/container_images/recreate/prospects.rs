@@ -5,8 +5,9 @@ use lockkeeper_core::{
     container_images::{
         beside::{bystander, holder},
         pull::{Fate, Named, short},
-        recreate::{Maker, obstacle},
+        recreate::{Maker, Obstacle, obstacle},
     },
+    error::chain,
     workloads::{
         container::Engine,
         record::{Record, RecordedContainer, Units},
@@ -17,6 +18,23 @@ use tokio::sync::OnceCell;
 
 use super::{Context, WorkloadError, journal::read};
 
+/// Why a container is not recreated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotRecreated {
+    #[error("lockkeeper is to leave it alone, or it has just been started")]
+    Unrecorded,
+    #[error("{0} has the same image, and would follow unwatched")]
+    Follower(String),
+    #[error("{}", .0.why)]
+    Obstacle(Obstacle),
+    #[error("its labels do not say how it was brought up")]
+    Unlabelled,
+    #[error("{0} holds its project in the foreground")]
+    Held(String),
+    #[error("{}", chain(.0))]
+    Compose(compose::ComposeError),
+}
+
 /// For each container that does not run the image `newest`: who recreates it, or why nobody does. The name
 /// must not move while something would take what it stands for at its next start without being looked at:
 /// then none is recreated.
@@ -24,7 +42,7 @@ pub(super) async fn prospects(
     around: &Around<'_>,
     named: &Named,
     newest: &str,
-) -> Result<Vec<(String, Result<Maker, String>)>, WorkloadError> {
+) -> Result<Vec<(String, Result<Maker, NotRecreated>)>, WorkloadError> {
     let behind = named.behind(newest);
     if behind.is_empty() {
         return Ok(Vec::new());
@@ -41,7 +59,7 @@ pub(super) async fn prospects(
         } else {
             // Nobody would look at how it does after its next start.
             follows = Some(name.clone());
-            Err("lockkeeper is to leave it alone, or it has just been started".to_owned())
+            Err(NotRecreated::Unrecorded)
         };
         found.push((name, maker));
     }
@@ -50,7 +68,7 @@ pub(super) async fn prospects(
     let follows = follows.or(bystander);
     if let Some(follows) = follows {
         for (_, maker) in found.iter_mut().filter(|(_, maker)| maker.is_ok()) {
-            *maker = Err(format!("{follows} has the same image, and would follow unwatched"));
+            *maker = Err(NotRecreated::Follower(follows.clone()));
         }
     }
     Ok(found)
@@ -58,7 +76,7 @@ pub(super) async fn prospects(
 
 /// The units that are to recreate containers, and those of another engine's containers.
 fn known<'a>(
-    found: &'a [(String, Result<Maker, String>)],
+    found: &'a [(String, Result<Maker, NotRecreated>)],
     record: &'a Record,
     engine: Engine,
 ) -> Vec<&'a str> {
@@ -102,7 +120,7 @@ async fn maker(
     services: &Units,
     of: &RecordedContainer,
     follows: &mut Option<String>,
-) -> Result<Result<Maker, String>, WorkloadError> {
+) -> Result<Result<Maker, NotRecreated>, WorkloadError> {
     let Around { context, client, record, .. } = around;
     let unit = match &of.unit {
         Some(name) => context.systemd.units(std::slice::from_ref(name)).await?.remove(name),
@@ -112,7 +130,7 @@ async fn maker(
         if obstacle.follows {
             *follows = Some(of.name.clone());
         }
-        return Ok(Err(obstacle.why));
+        return Ok(Err(NotRecreated::Obstacle(obstacle)));
     }
     if let Some(unit) = &of.unit {
         return Ok(Ok(Maker::Unit(unit.clone())));
@@ -125,16 +143,14 @@ async fn maker(
     };
     let scale = record.containers.iter().filter(own).count();
     let Some(service) = client.service(&of.name, scale).await? else {
-        return Ok(Err("its labels do not say how it was brought up".to_owned()));
+        return Ok(Err(NotRecreated::Unlabelled));
     };
     if let Some(holder) = holder(services, &service) {
         *follows = Some(of.name.clone());
-        return Ok(Err(format!("{holder} holds its project in the foreground")));
+        return Ok(Err(NotRecreated::Held(holder.to_owned())));
     }
     let same = compose::would_be_the_same(context.systemd.bus(), client, &service).await;
-    Ok(same
-        .map(|()| Maker::Compose(service))
-        .map_err(|error| lockkeeper_core::error::chain(&error)))
+    Ok(same.map(|()| Maker::Compose(service)).map_err(NotRecreated::Compose))
 }
 
 /// What is to become of each container that does not run the image `newest`.
@@ -150,8 +166,9 @@ pub(crate) async fn fates(
         format!("it did not do here ({why}; `rebootctl allow {id}` lets it be taken again)")
     });
     let found = prospects(around, named, newest).await?;
-    let fate = |maker: Result<Maker, String>| match (maker, denied.clone()) {
-        (Err(why), _) | (Ok(_), Some(why)) => Fate::Not(why),
+    let fate = |maker: Result<Maker, NotRecreated>| match (maker, denied.clone()) {
+        (Err(why), _) => Fate::Not(why.to_string()),
+        (Ok(_), Some(why)) => Fate::Not(why),
         (Ok(_), None) => Fate::Next,
     };
     Ok(found.into_iter().map(|(name, maker)| (name, fate(maker))).collect())

@@ -22,6 +22,21 @@ use tracing::{info, warn};
 
 use super::{Context, WorkloadError, journal::write, record_file};
 
+/// What is wrong with the recreated container of this name.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unwell {
+    #[error("{0} is gone")]
+    Gone(String),
+    #[error("{0} was restarted by itself")]
+    Replaced(String),
+    #[error("{0} was restarted by its engine")]
+    Restarted(String),
+    #[error("{0} does not run")]
+    Stopped(String),
+    #[error("{0} is unhealthy")]
+    Unhealthy(String),
+}
+
 /// The repository that keeps the old image of each name: without a name, a plain prune would take the rollback.
 const KEPT: &str = "localhost/lockkeeper/before";
 /// No change is begun later than this after the first.
@@ -254,7 +269,7 @@ impl<'a> Work<'a> {
     }
 
     /// What is wrong with a change that was taken.
-    pub(super) async fn wrong(&self, at: usize) -> Option<String> {
+    pub(super) async fn wrong(&self, at: usize) -> Option<Unwell> {
         let Change { engine, containers, step: Step::Taken { ids }, .. } =
             self.journal.changes.get(at)?
         else {
@@ -263,15 +278,15 @@ impl<'a> Work<'a> {
         // An engine that does not answer is the node's failure, not the image's.
         let client = self.clients.get(engine)?;
         for (Remade { name, .. }, id) in containers.iter().zip(ids) {
-            let what = match client.inspect(name).await.ok()? {
-                None => "is gone",
-                Some(now) if now.id != *id => "was restarted by itself",
-                Some(now) if now.restarts > 0 => "was restarted by its engine",
-                Some(now) if !now.running => "does not run",
-                Some(now) if now.health == Health::Unhealthy => "is unhealthy",
+            let unwell = match client.inspect(name).await.ok()? {
+                None => Unwell::Gone,
+                Some(now) if now.id != *id => Unwell::Replaced,
+                Some(now) if now.restarts > 0 => Unwell::Restarted,
+                Some(now) if !now.running => Unwell::Stopped,
+                Some(now) if now.health == Health::Unhealthy => Unwell::Unhealthy,
                 Some(_) => continue,
             };
-            return Some(format!("{name} {what}"));
+            return Some(unwell(name.clone()));
         }
         None
     }

@@ -48,7 +48,7 @@ pub async fn run(
         Point::PreLock => run.all(&cycle).await,
         Point::PreReboot => {
             // What these hooks stop is to run again after the reboot.
-            record::renew(context, true).await;
+            record::renew(context, record::Before::Reboot).await;
             run.all(&cycle).await
         }
         Point::PreApply => {
@@ -162,7 +162,7 @@ impl Run<'_> {
         };
         info!("running hook {point}/{}", hook.name);
         match scripts::run(self.bus, &order).await {
-            Ok(ended) => ended.complaint(),
+            Ok(ended) => ended.complaint().map(|why| why.to_string()),
             Err(error) => Some(format!("cannot be run: {}", chain(&error))),
         }
     }
