@@ -52,9 +52,27 @@ struct Labels {
     instance: String,
 }
 
+/// Why a server's answer says nothing about alerts.
+#[derive(Debug, thiserror::Error)]
+pub enum AnswerError {
+    /// It is not a document of the API.
+    #[error("the answer is not Prometheus's: {}", chain(.0))]
+    Malformed(serde_json::Error),
+    /// It reports an error, or has no data.
+    #[error("the answer is {status:?}: {error}")]
+    Unsuccessful {
+        /// The server's status word.
+        status: String,
+        /// The server's message.
+        error: String,
+    },
+}
+
 /// Does an alert fire that is not to be ignored? A server that does not answer is *unknown*.
 pub async fn firing(alerts: &Alerts) -> Evidence {
-    let judged = ask(alerts).await.and_then(|text| judge(&text, &alerts.ignore));
+    let judged = ask(alerts)
+        .await
+        .and_then(|text| judge(&text, &alerts.ignore).map_err(|error| error.to_string()));
     judged.unwrap_or_else(|why| Evidence::Unknown {
         why: format!("{}: {}", alerts.url, head(&why, Replacement::Nothing, ERROR)),
     })
@@ -86,11 +104,10 @@ fn says_why(body: &[u8]) -> bool {
 ///
 /// # Errors
 /// When it is none, or one that says that something is wrong.
-pub fn judge(text: &[u8], ignore: &[String]) -> Result<Evidence, String> {
-    let answer: Answer = serde_json::from_slice(text)
-        .map_err(|error| format!("the answer is not Prometheus's: {}", chain(&error)))?;
+pub fn judge(text: &[u8], ignore: &[String]) -> Result<Evidence, AnswerError> {
+    let answer: Answer = serde_json::from_slice(text).map_err(AnswerError::Malformed)?;
     let ("success", Some(data)) = (answer.status.as_str(), answer.data) else {
-        return Err(format!("the answer is {:?}: {}", answer.status, answer.error));
+        return Err(AnswerError::Unsuccessful { status: answer.status, error: answer.error });
     };
     let counts = |alert: &&Alert| {
         // `pending` has not fired yet; what is neither nor is taken for a reason.
@@ -126,7 +143,7 @@ mod tests {
     fn judged(alerts: &str, ignore: &[&str]) -> Result<Evidence, String> {
         let ignore: Vec<String> = ignore.iter().map(|name| (*name).to_owned()).collect();
         let text = format!(r#"{{"status":"success","data":{{"alerts":[{alerts}]}}}}"#);
-        judge(text.as_bytes(), &ignore)
+        judge(text.as_bytes(), &ignore).map_err(|error| error.to_string())
     }
 
     #[test]

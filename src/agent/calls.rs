@@ -9,21 +9,32 @@ use serde::de::DeserializeOwned;
 /// Deadline of the quick verbs.
 pub(super) const QUICK: Duration = Duration::from_secs(120);
 
+/// Why a call to the executor has failed. Print it with [`chain`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error(transparent)]
+    Bus(#[from] zbus::Error),
+    /// Of an error reply, only its own text is shown.
+    #[error("{}", reply(.0).map_or_else(|| chain(.0), |(_, text)| text))]
+    Reply(zbus::Error),
+    #[error("the executor did not answer within {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("{0}")]
+    Argument(serde_json::Error),
+    #[error("the executor's answer is not understood: {0}")]
+    NotUnderstood(serde_json::Error),
+}
+
 pub(super) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = zbus::Result<T>>,
-) -> Result<T, String> {
+) -> Result<T, CallError> {
     match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map_err(|error| said(&error)),
-        Err(_) => Err(format!("the executor did not answer within {} s", limit.as_secs())),
+        Ok(answer) => answer.map_err(CallError::Reply),
+        Err(_) => Err(CallError::Timeout(limit)),
     }
 }
 
-/// What an error reply says; its own text is enough.
-pub(super) fn said(error: &zbus::Error) -> String {
-    reply(error).map_or_else(|| chain(error), |(_, text)| text)
-}
-
-pub(super) fn parse<T: DeserializeOwned>(answer: &Json<T>) -> Result<T, String> {
-    answer.parse().map_err(|error| format!("the executor's answer is not understood: {error}"))
+pub(super) fn parse<T: DeserializeOwned>(answer: &Json<T>) -> Result<T, CallError> {
+    answer.parse().map_err(CallError::NotUnderstood)
 }

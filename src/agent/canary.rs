@@ -11,10 +11,35 @@ use lockkeeper_core::{
     error::chain,
     packages::canary::{Ripe, SCHEMA, Soaking, Verified},
 };
-use lockkeeper_host::{clock, layout::Layout, state_file};
-use lockkeeper_lock::SlotStore;
-use lockkeeper_packages::database::Database;
+use lockkeeper_host::{
+    clock,
+    layout::Layout,
+    state_file::{self, StateFileError},
+};
+use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_packages::{PackageError, database::Database};
+use lockkeeper_systemd::SystemdError;
 use tracing::warn;
+
+/// Why verified versions cannot be published or read. Print it with [`chain`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CanaryError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Packages(#[from] PackageError),
+    #[error(transparent)]
+    File(#[from] StateFileError),
+    #[error(transparent)]
+    Systemd(#[from] SystemdError),
+}
+
+/// Whether the versions that are installed on a canary count as verified.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Health {
+    Healthy,
+    Unhealthy,
+}
 
 /// What this node told its followers last. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -32,14 +57,13 @@ impl Told {
         node: &str,
         verified: Verified,
         losses: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), CanaryError> {
         let news = (groups.to_vec(), verified, losses);
         if self.last().as_ref() == Some(&news) {
             return Ok(());
         }
         for group in groups {
-            let told = store.publish_verified(group, node, &news.1).await;
-            told.map_err(|error| chain(&error))?;
+            store.publish_verified(group, node, &news.1).await?;
         }
         *self.last() = Some(news);
         Ok(())
@@ -51,12 +75,13 @@ impl Told {
 }
 
 /// Updates this canary's record under `state` with the installed packages, and returns it. `None` until the
-/// canary has been `healthy` once. A broken package is an error.
+/// canary has been healthy once. A broken package is an error.
 pub(super) async fn update_verified(
     state: &Path,
     name: &str,
-    healthy: bool,
-) -> Result<Option<Verified>, String> {
+    health: Health,
+) -> Result<Option<Verified>, CanaryError> {
+    let healthy = health == Health::Healthy;
     let file = state.join("verified.json");
     let before = state_file::read::<Verified>(&file, SCHEMA).unwrap_or_else(|error| {
         warn!("the versions that this canary verified earlier are lost: {}", chain(&error));
@@ -67,13 +92,13 @@ pub(super) async fn update_verified(
     }
     // Only the package manager's record is read.
     let layout = Layout::system(Path::new("/nonexistent"));
-    let database = Database::of(&layout).map_err(|error| chain(&error))?;
-    let installed = database.installed(&layout).await.map_err(|error| chain(&error))?;
+    let database = Database::of(&layout)?;
+    let installed = database.installed(&layout).await?;
     let mut verified = before.clone().unwrap_or_else(|| Verified::new(name));
     name.clone_into(&mut verified.name);
     verified.update(installed, healthy, |version, than| database.is_newer(version, than));
     if before.as_ref() != Some(&verified) {
-        state_file::write(&file, &verified).map_err(|error| chain(&error))?;
+        state_file::write(&file, &verified)?;
     }
     Ok(Some(verified))
 }
@@ -84,17 +109,17 @@ pub(super) async fn ripe(
     store: &SlotStore,
     canary: &Canary,
     state: &Path,
-) -> Result<Option<(Ripe, Option<Verdict>)>, String> {
+) -> Result<Option<(Ripe, Option<Verdict>)>, CanaryError> {
     let Some(group) = &canary.follow else { return Ok(None) };
-    let verified = store.verified(group).await.map_err(|error| chain(&error))?;
-    let views = store.view(std::slice::from_ref(group)).await.map_err(|error| chain(&error))?;
-    let alive = store.has_canary(group).await.map_err(|error| chain(&error))?;
+    let verified = store.verified(group).await?;
+    let views = store.view(std::slice::from_ref(group)).await?;
+    let alive = store.has_canary(group).await?;
     let file = path(state);
     let mut soaking = remembered(&file, group);
     let now = clock::wall();
     soaking.look(&verified, now);
     let silent = soaking.hear(alive, now);
-    state_file::write(&file, &soaking).map_err(|error| chain(&error))?;
+    state_file::write(&file, &soaking)?;
     let halt = views.get(group).and_then(|view| view.slots.halt.as_ref());
     let ripe = match halt {
         Some(halt) => Ripe::halted(format!("{} ({})", halt.reason, halt.by)),

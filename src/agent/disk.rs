@@ -22,6 +22,13 @@ use tracing::{info, warn};
 /// Between two tries to write it.
 pub(super) const RETRY: Duration = Duration::from_secs(5);
 
+/// Whether a step has changed the part of the state that must survive a restart.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum StateChange {
+    Changed,
+    Unchanged,
+}
+
 /// The state's file.
 #[derive(Debug)]
 pub(super) struct Disk {
@@ -41,8 +48,8 @@ impl Disk {
     }
 
     /// Writes a state, if it has to be.
-    pub fn keep(&mut self, state: &State, changed: bool) -> Result<(), StateFileError> {
-        if !changed && self.problem.is_none() && self.path.exists() {
+    pub fn keep(&mut self, state: &State, change: StateChange) -> Result<(), StateFileError> {
+        if change == StateChange::Unchanged && self.problem.is_none() && self.path.exists() {
             return Ok(());
         }
         match state_file::write_in_place(&self.path, state) {
@@ -114,14 +121,14 @@ mod tests {
         let mut disk = Disk::new(dir.path().join("state.json"));
         // Each write to it says that there is no space left.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("state.json.spare")).unwrap();
-        disk.keep(&state, true).unwrap();
+        disk.keep(&state, StateChange::Changed).unwrap();
         let why = disk.problem().unwrap().text.clone();
         assert!(why.contains("No space left") && why.contains("make room"), "{why}");
         let old = vec![(EffectId(1), Effect::Record)];
         assert_eq!(disk.ready(&state, old), []);
         assert_eq!(disk.ready(&state, vec![(EffectId(2), Effect::Release)]), []);
 
-        disk.keep(&state, false).unwrap();
+        disk.keep(&state, StateChange::Unchanged).unwrap();
         assert_eq!(disk.problem(), None);
         assert_eq!(disk.ready(&state, Vec::new()), [(EffectId(2), Effect::Release)]);
         assert_eq!(disk.ready(&state, Vec::new()), []);

@@ -45,7 +45,7 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     beginning, connect,
-    disk::{self, Disk},
+    disk::{self, Disk, StateChange},
     error::AgentError,
     identity,
     input::{Input, now},
@@ -300,7 +300,9 @@ impl Agent {
                 Fingerprint { node: self.policy.node.clone(), ..node::fingerprint()? };
             renew_nonce(&mut self.state, node::nonce()?, fingerprint);
         }
-        self.disk.keep(&self.state, durable(&old) != durable(&self.state))?;
+        let same = durable(&old) == durable(&self.state);
+        let change = if same { StateChange::Unchanged } else { StateChange::Changed };
+        self.disk.keep(&self.state, change)?;
         self.runner.tell(&old, &self.state, &self.settings);
         self.publish(&old, now);
         for (id, effect) in self.disk.ready(&self.state, step.effects) {

@@ -10,7 +10,7 @@ use lockkeeper_core::cycle::{
     state::{Cause, Job, Phase, State},
 };
 
-use super::calls::{parse, said};
+use super::calls::{CallError, parse};
 
 /// The cycle, as hooks are told of it.
 pub(super) fn cycle(state: &State) -> Cycle {
@@ -33,13 +33,13 @@ pub(super) async fn run(
     executor: &ExecutorProxy<'_>,
     point: Point,
     cycle: &Cycle,
-) -> Result<Option<String>, String> {
-    let cycle = Json::new(cycle).map_err(|error| error.to_string())?;
+) -> Result<Option<String>, CallError> {
+    let cycle = Json::new(cycle).map_err(CallError::Argument)?;
     let report = match executor.run_hooks(point.word(), cycle).await {
         Ok(report) => parse(&report)?,
         // An executor from before an upgrade may not know how, and still be there: it owes none.
         Err(error) if point == Point::PostBoot && is_unknown_method(&error) => HooksReport::Done,
-        Err(error) => return Err(said(&error)),
+        Err(error) => return Err(CallError::Reply(error)),
     };
     Ok(match report {
         HooksReport::Done => None,

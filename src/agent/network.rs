@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::error::chain;
 use tokio::time::timeout;
 use zbus::{Connection, fdo, names::BusName, proxy::CacheProperties};
 
@@ -22,28 +21,41 @@ trait NetworkManager {
     fn metered(&self) -> zbus::Result<u32>;
 }
 
+/// Why `NetworkManager` cannot be asked.
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    /// It did not answer in time.
+    #[error("no answer")]
+    Timeout,
+    /// The bus cannot say whether it runs.
+    #[error(transparent)]
+    Bus(#[from] fdo::Error),
+    /// The call failed.
+    #[error(transparent)]
+    Call(#[from] zbus::Error),
+}
+
 /// Whether the connection that is used by default is metered. A `NetworkManager` that is not there, or that
 /// cannot tell, means that it is not; it is not started for the question.
 ///
 /// # Errors
 /// Why it cannot be asked, though it is there.
-pub async fn is_metered(bus: &Connection) -> Result<bool, String> {
-    timeout(LIMIT, ask(bus)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+pub async fn is_metered(bus: &Connection) -> Result<bool, NetworkError> {
+    timeout(LIMIT, ask(bus)).await.unwrap_or(Err(NetworkError::Timeout))
 }
 
-async fn ask(bus: &Connection) -> Result<bool, String> {
-    let daemon = fdo::DBusProxy::new(bus).await.map_err(|error| chain(&error))?;
-    let name = BusName::try_from(NETWORK_MANAGER).map_err(|error| chain(&error))?;
-    if !daemon.name_has_owner(name).await.map_err(|error| chain(&error))? {
+async fn ask(bus: &Connection) -> Result<bool, NetworkError> {
+    let daemon = fdo::DBusProxy::new(bus).await?;
+    let name = BusName::try_from(NETWORK_MANAGER)?;
+    if !daemon.name_has_owner(name).await? {
         return Ok(false);
     }
     let manager = NetworkManagerProxy::builder(bus)
         // A cache asks for all properties.
         .cache_properties(CacheProperties::No)
         .build()
-        .await
-        .map_err(|error| chain(&error))?;
-    let metered = manager.metered().await.map_err(|error| chain(&error))?;
+        .await?;
+    let metered = manager.metered().await?;
     Ok(MEANS_METERED.contains(&metered))
 }
 

@@ -18,7 +18,10 @@ use lockkeeper_core::{
     cycle::state::State,
     error::chain,
 };
-use lockkeeper_download::omaha::{Client, Server, Update};
+use lockkeeper_download::{
+    PacerError,
+    omaha::{Client, Server, Update},
+};
 use lockkeeper_host::clock;
 use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -90,7 +93,7 @@ impl Omaha {
         }
     }
 
-    /// Asks what may come next, if there is something that the node `wants`; otherwise it only says that the
+    /// Asks what may come next, if the node wants an `update`; otherwise it only says that the
     /// node is there.
     ///
     /// # Errors
@@ -99,11 +102,10 @@ impl Omaha {
         &self,
         channel: &Channel,
         current: Option<&Version>,
-        wants: bool,
-    ) -> Result<Paced, String> {
+        update: Update,
+    ) -> Result<Paced, PacerError> {
         let Some(server) = Server::of(channel) else { return Ok(Paced::default()) };
-        let update = if wants { Update::Wanted } else { Update::NotWanted };
-        self.client.ask(&server, current, update, self.when).await.map_err(|error| chain(&error))
+        self.client.ask(&server, current, update, self.when).await
     }
 }
 
@@ -137,6 +139,7 @@ async fn healthy(bus: &zbus::Connection, client: &Client, server: &Server) -> Re
     let executor = ExecutorProxy::new(bus).await.map_err(|error| chain(&error))?;
     let answer = tokio::time::timeout(QUICK, executor.releases()).await;
     let answer = answer.map_err(|_| "the executor does not answer".to_owned())?;
-    let memory: Memory = parse(&answer.map_err(|error| chain(&error))?)?;
+    let memory: Memory =
+        parse(&answer.map_err(|error| chain(&error))?).map_err(|error| chain(&error))?;
     client.healthy(server, memory.current.as_ref()).await.map_err(|error| chain(&error))
 }

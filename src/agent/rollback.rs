@@ -3,29 +3,42 @@
 use std::time::Duration;
 
 use lockkeeper_api::{executor::ExecutorProxy, rollback::RollbackPreview};
-use lockkeeper_core::{cycle::rollback::RollbackRequest, error::chain, text};
+use lockkeeper_core::{cycle::rollback::RollbackRequest, packages::plan::PlanId, text};
 use lockkeeper_host::clock;
 use zbus::Connection;
 
-use super::calls::{parse, within};
+use super::calls::{CallError, parse, within};
 
 /// The preview hashes all saved packages, perhaps on a slow disk.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
 /// The number of packages that a cycle's reason names.
 const NAMED: usize = 5;
 
+/// Why a plan cannot be rolled back.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the last successful update is another one: {}", .0.short())]
+    OtherPlan(PlanId),
+    /// Holds the executor's text.
+    #[error("{0}")]
+    Executor(String),
+    #[error("no update is kept for a rollback")]
+    NothingKept,
+}
+
 /// Queries the executor for what a rollback would change.
-pub(super) async fn preview(bus: &Connection) -> Result<RollbackPreview, String> {
-    let executor = ExecutorProxy::new(bus).await.map_err(|error| chain(&error))?;
+pub(super) async fn preview(bus: &Connection) -> Result<RollbackPreview, CallError> {
+    let executor = ExecutorProxy::new(bus).await?;
     parse(&within(PREVIEW_TIMEOUT, executor.preview_rollback()).await?)
 }
 
 /// Why `plan` cannot be rolled back.
-pub(super) fn refusal(preview: &RollbackPreview, plan: &str) -> Option<String> {
+pub(super) fn refusal(preview: &RollbackPreview, plan: &str) -> Option<Refusal> {
     let other = preview.plan.as_ref().filter(|kept| kept.as_str() != plan);
-    let other =
-        other.map(|kept| format!("the last successful update is another one: {}", kept.short()));
-    other.or_else(|| preview.refused.clone())
+    other
+        .cloned()
+        .map(Refusal::OtherPlan)
+        .or_else(|| preview.refused.clone().map(Refusal::Executor))
 }
 
 /// The request of user `by` to roll back `plan`, or why that is impossible.
@@ -34,12 +47,11 @@ pub(super) fn request(
     plan: &str,
     now: bool,
     by: &str,
-) -> Result<RollbackRequest, String> {
+) -> Result<RollbackRequest, Refusal> {
     if let Some(why) = refusal(&preview, plan) {
         return Err(why);
     }
-    let (plan, until) =
-        preview.plan.zip(preview.until).ok_or("no update is kept for a rollback")?;
+    let (plan, until) = preview.plan.zip(preview.until).ok_or(Refusal::NothingKept)?;
     let names = text::some(preview.packages.iter().map(|package| package.name.as_str()), NAMED);
     let reason = format!("rollback of {names}, requested by {by}");
     Ok(RollbackRequest { plan, reason, at: clock::wall(), until, now, refused: None })

@@ -120,7 +120,7 @@ impl Call {
 
     async fn rollback_preview(&self) -> fdo::Result<RollbackPreview> {
         self.refuse_during_cycle()?;
-        rollback::preview(&self.bus).await.map_err(failed)
+        rollback::preview(&self.bus).await.map_err(|error| failed(chain(&error)))
     }
 
     async fn wish(&self, wish: Event) -> fdo::Result<()> {
@@ -268,7 +268,8 @@ impl ControlMethods for Call {
 
     async fn roll_back(&self, plan: &str, now: bool) -> fdo::Result<()> {
         let (preview, by) = (self.rollback_preview().await?, self.user().await);
-        let request = rollback::request(preview, plan, now, &by).map_err(failed)?;
+        let request =
+            rollback::request(preview, plan, now, &by).map_err(|error| failed(chain(&error)))?;
         self.wish(Event::RollBack(request)).await
     }
 
@@ -286,11 +287,15 @@ impl ControlMethods for Call {
             .map_err(|error| fdo::Error::InvalidArgs(format!("not a request: {error}")))?;
         let by = self.user().await;
         let snapshot = self.snapshots.borrow().clone();
-        let (wish, doc) =
-            accept::decide(&self.bus, &snapshot, by, request).await.map_err(failed)?;
+        let (wish, doc) = accept::decide(&self.bus, &snapshot, by, request)
+            .await
+            .map_err(|error| failed(chain(&error)))?;
         let Some(wish) = wish else { return json(&doc) };
         self.wish(wish).await?;
-        json(&AcceptedDoc { resumed: accept::resume(&snapshot).await.map_err(failed)?, ..doc })
+        json(&AcceptedDoc {
+            resumed: accept::resume(&snapshot).await.map_err(|error| failed(chain(&error)))?,
+            ..doc
+        })
     }
 
     async fn begin_turn(&self, reason: &str) -> fdo::Result<()> {

@@ -20,13 +20,14 @@ use lockkeeper_core::{
     packages::plan::SystemImage,
 };
 use lockkeeper_download::{
-    bring,
+    DownloadError, PacerError, bring,
     graph::{self, Asking},
+    omaha::Update,
     remote::{Manners, Remote},
 };
 use tracing::warn;
 
-use super::context::Context;
+use super::{context::Context, error::EffectError};
 use crate::{
     calls::{QUICK, parse, within},
     input::Input,
@@ -38,46 +39,45 @@ use crate::{
 pub(super) async fn fetch(
     context: &Context,
     executor: &ExecutorProxy<'_>,
-) -> Result<Option<Paced>, String> {
+) -> Result<Option<Paced>, EffectError> {
     let Some(channel) = &context.channel else { return Ok(None) };
     let memory: Memory = parse(&within(QUICK, executor.releases()).await?)?;
-    let node = Node::of(&memory, context.node.clone(), channel.within.clone(), None);
-    let node = node.map_err(|error| chain(&error))?;
+    let node = Node::of(&memory, context.node.clone(), channel.within.clone(), None)?;
     let seen = bring(context, channel, &node).await?;
     let Some(pacer) = &channel.pacer else { return Ok(None) };
     // It may count whom it lets go: it is asked only for what would be taken, and never for a rollback. What
     // the channel says by now is here already, also when nobody answers.
     let free = seen.report.target.filter(|_| !seen.back);
-    let next = ask(context, channel, pacer, &node, free.is_some()).await?;
+    let update = if free.is_some() { Update::Wanted } else { Update::NotWanted };
+    let next = ask(context, channel, pacer, &node, update).await?;
     if free.is_some_and(|target| !next.versions.contains(&target)) {
         bring(context, channel, &Node { paced: Some(next.clone()), ..node }).await?;
     }
     Ok(Some(next))
 }
 
-/// `wants`: there is something that the node would take.
+/// Asks the server that paces what may come next.
 async fn ask(
     context: &Context,
     channel: &Channel,
     pacer: &Pacer,
     node: &Node,
-    wants: bool,
-) -> Result<Paced, String> {
+    update: Update,
+) -> Result<Paced, PacerError> {
     let current = node.current.as_ref();
     match pacer {
-        Pacer::Graph(url) if wants => {
+        Pacer::Graph(url) if update == Update::Wanted => {
             let (name, arch) = (&channel.name, std::env::consts::ARCH);
             let who = Asking { channel: name, node: &context.node, arch, current };
-            graph::ask(url, channel.ca_file.as_deref(), who).await.map_err(|error| chain(&error))
+            graph::ask(url, channel.ca_file.as_deref(), who).await
         }
-        Pacer::Omaha { .. } => context.omaha.ask(channel, current, wants).await,
+        Pacer::Omaha { .. } => context.omaha.ask(channel, current, update).await,
         Pacer::Graph(url) => Ok(Paced { by: url.to_string(), ..Paced::default() }),
     }
 }
 
-pub(super) fn remote(context: &Context, channel: &Channel) -> Result<Remote, String> {
+pub(super) fn remote(context: &Context, channel: &Channel) -> Result<Remote, DownloadError> {
     Remote::new(&channel.urls, channel.ca_file.as_deref(), manners(context))
-        .map_err(|error| chain(&error))
 }
 
 /// Fetches the index of an image into the spool. Answers with it, and with where the pieces are.
@@ -85,11 +85,9 @@ pub(super) async fn bring_index(
     context: &Context,
     channel: &Channel,
     image: &SystemImage,
-) -> Result<(Index, String), String> {
+) -> Result<(Index, String), DownloadError> {
     let folder = context.state_dir.join("channel");
-    bring::bring_index(&folder, channel, &manners(context), image)
-        .await
-        .map_err(|error| chain(&error))
+    bring::bring_index(&folder, channel, &manners(context), image).await
 }
 
 fn manners(context: &Context) -> Manners {
@@ -98,17 +96,20 @@ fn manners(context: &Context) -> Manners {
 }
 
 /// Fetches what a node may have, by what it knows, into the spool.
-async fn bring(context: &Context, channel: &Channel, node: &Node) -> Result<Look, String> {
-    bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node)
-        .await
-        .map_err(|error| chain(&error))
+async fn bring(context: &Context, channel: &Channel, node: &Node) -> Result<Look, DownloadError> {
+    bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node).await
 }
 
 /// Shows what the executor has found, and what stood in the way of seeing more.
-pub(super) fn show(context: &Context, found: Option<Report>, unseen: Option<String>) -> Again {
+pub(super) fn show(
+    context: &Context,
+    found: Option<Report>,
+    unseen: Option<&EffectError>,
+) -> Again {
     let mut report = found.unwrap_or_default();
     let is_unseen = unseen.is_some();
-    if let Some(why) = unseen {
+    if let Some(error) = unseen {
+        let why = chain(error);
         warn!("the channel cannot be seen: {why}");
         report.problem.get_or_insert(why);
     }

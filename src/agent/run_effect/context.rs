@@ -17,8 +17,10 @@ use lockkeeper_systemd::Systemd;
 use tokio::sync::{Mutex, mpsc::UnboundedSender};
 use tracing::warn;
 
+use super::error::EffectError;
 use crate::{
-    canary::{self, Told},
+    calls::CallError,
+    canary::{self, CanaryError, Health, Told},
     hooks,
     input::{Input, now},
     network,
@@ -67,7 +69,16 @@ pub(super) struct Context {
     pub(super) lock_groups: Vec<String>,
 }
 
-pub(super) type Answer = Result<Outcome, String>;
+pub(super) type Answer = Result<Outcome, EffectError>;
+
+/// How the last update has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum LastUpdate {
+    /// It has succeeded, or there was none.
+    Good,
+    /// It has failed, and is still installed.
+    Failed,
+}
 
 impl Context {
     /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
@@ -92,23 +103,24 @@ impl Context {
         }
     }
 
-    /// On a canary, publishes the verified versions. `failed`: the last update has failed, and is still
-    /// installed. After an error, the next check tries again.
-    pub(super) async fn tell_followers(&self, failed: bool) {
+    /// On a canary, publishes the verified versions. After an error, the next check tries again.
+    pub(super) async fn tell_followers(&self, last: LastUpdate) {
         if self.canary.publish
-            && let Err(why) = self.publish_verified(failed).await
+            && let Err(why) = self.publish_verified(last).await
         {
-            warn!("followers are not told what was verified here: {why}");
+            warn!("followers are not told what was verified here: {}", chain(&why));
         }
     }
 
-    async fn publish_verified(&self, failed: bool) -> Result<(), String> {
-        let state = Systemd::new(self.bus.clone()).state().await.map_err(|error| chain(&error))?;
+    async fn publish_verified(&self, last: LastUpdate) -> Result<(), CanaryError> {
+        let state = Systemd::new(self.bus.clone()).state().await?;
         let running = state == "running";
         if !running {
             warn!("followers are not told of new versions: systemd is {state}");
         }
-        let verified = canary::update_verified(&self.state_dir, &self.name, running && !failed);
+        let healthy = running && last == LastUpdate::Good;
+        let health = if healthy { Health::Healthy } else { Health::Unhealthy };
+        let verified = canary::update_verified(&self.state_dir, &self.name, health);
         let Some(verified) = verified.await? else { return Ok(()) };
         let losses = self.publisher.losses();
         self.told.tell(&self.store, &self.groups, &self.node, verified, losses).await
@@ -176,51 +188,52 @@ impl Context {
     }
 
     /// Has the hooks of a point run; answers with why one of them says no.
-    pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, String> {
+    pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, CallError> {
         hooks::run(&self.executor().await?, point, &self.cycle).await
     }
 
     /// Hooks may tell people, or collect what they find. Nothing depends on them.
     pub(super) async fn tell_of_failure(&self) {
         if let Err(why) = self.hooks(Point::OnFailure).await {
-            warn!("the hooks for a failure are not run: {why}");
+            warn!("the hooks for a failure are not run: {}", chain(&why));
         }
     }
 
-    /// Why nothing is to be fetched now, if the connection says so.
-    pub(super) async fn metered(&self) -> Option<String> {
+    /// The outcome of an effect that must fetch nothing now because of the connection.
+    pub(super) async fn metered(&self) -> Option<Outcome> {
         if self.download.on_metered == Metered::Go {
             return None;
         }
         let said = match network::is_metered(&self.bus).await {
             Ok(false) => return None,
             Ok(true) => "the connection is metered".to_owned(),
-            Err(why) => format!("whether the connection is metered cannot be determined: {why}"),
+            Err(why) => {
+                format!("whether the connection is metered cannot be determined: {}", chain(&why))
+            }
         };
-        Some(format!("{said} (download.on_metered is \"wait\")"))
+        Some(Outcome::Metered(format!("{said} (download.on_metered is \"wait\")")))
     }
 
-    pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, String> {
-        ExecutorProxy::new(&self.bus).await.map_err(|error| chain(&error))
+    pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, CallError> {
+        Ok(ExecutorProxy::new(&self.bus).await?)
     }
 }
 
 /// An admin may have taken the slot away. A store that cannot be asked changes nothing: what it
 /// granted outlives its own absence. FleetLock has no way to ask.
-pub(super) async fn still_held(context: &Context) -> Result<(), String> {
+pub(super) async fn still_held(context: &Context) -> Result<(), EffectError> {
     if matches!(*context.store, SlotStore::FleetLock(_)) {
         return Ok(());
     }
     match context.store.held(&context.groups, &context.node, &context.nonce).await {
         Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
-        Ok(None) => Err("the slot was taken away (rebootctl unlock)".to_owned()),
-        Err(error) => Err(chain(&error)),
+        Ok(None) => Err(EffectError::SlotTaken),
+        Err(error) => Err(error.into()),
     }
 }
 
-pub(super) async fn flushed(publisher: &Publisher) -> Result<(), String> {
-    tokio::time::timeout(Duration::from_secs(15), publisher.flushed()).await.map_err(|_| {
-        let why = publisher.failure().unwrap_or_else(|| "no answer".to_owned());
-        format!("this node's record could not be published in the lock store: {why}")
-    })
+pub(super) async fn flushed(publisher: &Publisher) -> Result<(), EffectError> {
+    tokio::time::timeout(Duration::from_secs(15), publisher.flushed())
+        .await
+        .map_err(|_| EffectError::NotPublished(publisher.failure()))
 }

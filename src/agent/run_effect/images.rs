@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lockkeeper_api::executor::ExecutorProxy;
-use lockkeeper_core::container_images::pull::Report;
+use lockkeeper_core::{container_images::pull::Report, error::chain};
 
 use super::context::Context;
 use crate::{
@@ -33,7 +33,7 @@ pub(super) fn begin(context: &Context, executor: ExecutorProxy<'static>) {
     tokio::spawn(async move {
         let _turn = turn;
         let report = within(PULL, executor.pull_images()).await.and_then(|said| parse(&said));
-        let failed = |why| Report { problem: Some(why), ..Report::default() };
+        let failed = |error| Report { problem: Some(chain(&error)), ..Report::default() };
         let _ = inputs.send(Input::Images(report.unwrap_or_else(failed)));
     });
 }

@@ -6,7 +6,7 @@ use lockkeeper_api::{
     error::is_unknown_method,
     executor::{ExecutorProxy, RebootReport},
 };
-use lockkeeper_config::settings::{Battery, Blockers, Users};
+use lockkeeper_config::settings::{Battery, Blockers, Settings, Users};
 use lockkeeper_core::{
     cycle::{
         blocker::{self, Blocker, Kind},
@@ -28,29 +28,57 @@ use tracing::{info, warn};
 
 use super::{
     context::{Answer, Context, READY, flushed, still_held},
+    error::EffectError,
     images,
 };
 use crate::{
     alerts,
-    calls::{QUICK, parse, said, within},
+    calls::{CallError, QUICK, parse, within},
     rollback,
 };
 
 /// The last time that logged-in users are told.
 const LAST_CALL: Duration = Duration::from_secs(10);
 
+/// Whether the time of a cycle is restricted, so that the clock must be right.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Timing {
+    /// There are windows or freezes.
+    Scheduled,
+    AnyTime,
+}
+
+impl Timing {
+    pub(super) fn of(Settings { schedule, .. }: &Settings) -> Self {
+        if schedule.windows.is_empty() && schedule.freezes.is_empty() {
+            Self::AnyTime
+        } else {
+            Self::Scheduled
+        }
+    }
+}
+
+/// Who wants a reboot.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum RebootCause {
+    /// An admin has asked for it.
+    Admin,
+    /// The cycle needs it.
+    Cycle,
+}
+
 /// Looks for blockers before the node queues for a slot.
 pub(super) async fn probe(
     context: Context,
     wish: Blockers,
     job: Option<Job>,
-    repairs: bool,
-    scheduled: bool,
+    broken: BrokenPackages,
+    timing: Timing,
 ) -> Answer {
     if job.as_ref().is_some_and(|job| !job.now) {
         images::wait_for_pull(&context).await;
     }
-    find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await
+    find_blockers(&context, &wish, job.as_ref(), broken, timing).await
 }
 
 /// Looks for blockers with the slot held. Downloads are cancelled only if the cycle would otherwise go on.
@@ -58,10 +86,10 @@ pub(super) async fn preflight(
     context: Context,
     wish: Blockers,
     job: Option<Job>,
-    repairs: bool,
-    scheduled: bool,
+    broken: BrokenPackages,
+    timing: Timing,
 ) -> Answer {
-    let mut outcome = find_blockers(&context, &wish, job.as_ref(), repairs, scheduled).await?;
+    let mut outcome = find_blockers(&context, &wish, job.as_ref(), broken, timing).await?;
     if let (Outcome::Probed { inhibitors, quorum, blockers }, Some(job)) = (&mut outcome, &job)
         && gate::clear(inhibitors, quorum).is_ok()
         && blocker::clear(job, blockers).is_ok()
@@ -74,7 +102,7 @@ pub(super) async fn preflight(
 }
 
 /// Cancels the executor's downloads. *Yes* means that one is still running.
-async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
+async fn cancel_downloads(context: &Context) -> Result<Evidence, EffectError> {
     let executor = context.executor().await?;
     match tokio::time::timeout(QUICK, executor.cancel_downloads()).await {
         Ok(Ok(())) => Ok(Evidence::No),
@@ -82,7 +110,7 @@ async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
         Ok(Err(error)) if is_unknown_method(&error) => {
             Ok(Systemd::new(context.bus.clone()).busy(&[FETCH_UNITS.to_owned()]).await)
         }
-        Ok(Err(error)) => Err(format!("downloads cannot be cancelled: {}", said(&error))),
+        Ok(Err(error)) => Err(EffectError::DownloadsNotCancelled(CallError::Reply(error))),
         Err(_) => {
             let reason = "staging was cancelled, and has not stopped yet".to_owned();
             Ok(Evidence::Yes { reasons: vec![reason] })
@@ -90,26 +118,26 @@ async fn cancel_downloads(context: &Context) -> Result<Evidence, String> {
     }
 }
 
-/// Looks for what forbids a disturbance. `repairs`: it is to finish packages that are half installed.
-/// `scheduled`: there are windows or freezes.
+/// Looks for what forbids a disturbance.
 async fn find_blockers(
     context: &Context,
     wish: &Blockers,
     job: Option<&Job>,
-    repairs: bool,
-    scheduled: bool,
+    broken: BrokenPackages,
+    timing: Timing,
 ) -> Answer {
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.inhibitors().await;
     let mut blockers = blockers(&systemd, wish).await;
-    let broken = if repairs { BrokenPackages::Repair } else { BrokenPackages::Block };
     blockers.extend(match context.packages().await {
         Ok(seen) => seen.blockers(broken).to_vec(),
-        Err(why) => vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why })],
+        Err(error) => {
+            vec![Blocker::new(Kind::PackagesAtWork, Evidence::Unknown { why: chain(&error) })]
+        }
     });
     blockers.push(Blocker::new(Kind::Work, at_work(context).await));
     let uptime = clock::since_boot();
-    if scheduled && uptime < blocker::CLOCK_WAIT {
+    if timing == Timing::Scheduled && uptime < blocker::CLOCK_WAIT {
         blockers.push(Blocker::clock(uptime, systemd.clock_synchronised().await.unwrap_or(false)));
     }
     if let Some(job) = job {
@@ -140,7 +168,8 @@ async fn refusal(context: &Context, job: &Job) -> Blocker {
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let said = async {
         if job.is_rollback() {
-            return Ok(rollback::refusal(&rollback::preview(&context.bus).await?, plan));
+            let preview = rollback::preview(&context.bus).await?;
+            return Ok(rollback::refusal(&preview, plan).map(|why| why.to_string()));
         }
         let executor = context.executor().await?;
         parse(&within(QUICK, executor.against(plan)).await?)
@@ -148,7 +177,7 @@ async fn refusal(context: &Context, job: &Job) -> Blocker {
     let evidence = match said.await {
         Ok(None) => Evidence::No,
         Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
-        Err(why) => Evidence::Unknown { why },
+        Err(error) => Evidence::Unknown { why: chain(&error) },
     };
     Blocker::new(kind, evidence)
 }
@@ -160,12 +189,12 @@ async fn at_work(context: &Context) -> Evidence {
         if call.as_ref().is_err_and(is_unknown_method) {
             return Ok(Vec::new());
         }
-        parse(&call.map_err(|error| said(&error))?)
+        parse(&call.map_err(CallError::Reply)?)
     };
     match tokio::time::timeout(QUICK, said).await {
         Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,
         Ok(Ok(reasons)) => Evidence::Yes { reasons },
-        Ok(Err(why)) => Evidence::Unknown { why },
+        Ok(Err(error)) => Evidence::Unknown { why: chain(&error) },
         Err(_) => Evidence::Unknown { why: "no answer".to_owned() },
     }
 }
@@ -205,13 +234,13 @@ pub(super) async fn drain(context: Context, wish: Blockers, wait: Duration) -> A
 /// Where it was not drained, there is nothing to do.
 pub(super) async fn undrain(context: Context) -> Answer {
     match context.hooks(Point::InService).await? {
-        Some(why) => Err(why),
+        Some(why) => Err(EffectError::HookRefused(why)),
         None => Ok(Outcome::Undrained),
     }
 }
 
 /// Tells whoever is logged in, and gives them a while. Where nobody is, nobody is waited for.
-async fn give_notice(context: &Context, notice: Duration) -> Result<(), String> {
+async fn give_notice(context: &Context, notice: Duration) -> Result<(), EffectError> {
     let systemd = Systemd::new(context.bus.clone());
     let mut left = notice;
     while !left.is_zero() {
@@ -251,22 +280,22 @@ async fn step_aside(store: &SlotStore) {
 }
 
 /// What is still starting is not to be interrupted. An executor from before an upgrade may not know.
-pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outcome>, String> {
+pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outcome>, EffectError> {
     let call = tokio::time::timeout(QUICK, executor.awaited()).await;
     let awaited: Vec<Awaited> = match call {
-        Err(_) => return Err("what is still starting cannot be determined: no answer".to_owned()),
+        Err(_) => return Err(EffectError::AwaitedUnknown),
         Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
-        Ok(answer) => parse(&answer.map_err(|error| said(&error))?)?,
+        Ok(answer) => parse(&answer.map_err(CallError::Reply)?)?,
     };
     Ok((!awaited.is_empty()).then_some(Outcome::Awaited(awaited)))
 }
 
-/// `installs`: the plan that the boot is for, if it is for one. `by_hand`: an admin asks for it.
+/// `installs`: the plan that the boot is for, if it is for one.
 pub(super) async fn reboot(
     context: Context,
     boot: String,
     installs: Option<PlanId>,
-    by_hand: bool,
+    cause: RebootCause,
 ) -> Answer {
     let executor = context.executor().await?;
     if let Some(awaited) = awaited(&executor).await? {
@@ -275,11 +304,11 @@ pub(super) async fn reboot(
     if let Some(why) = context.hooks(Point::PreReboot).await? {
         return Ok(Outcome::HookFailed(why));
     }
-    if let Err(why) = still_held(&context).await {
-        return Ok(Outcome::RebootRefused(why));
+    if let Err(error) = still_held(&context).await {
+        return Ok(Outcome::RebootRefused(chain(&error)));
     }
     let said = match &installs {
-        None => within(QUICK, executor.reboot(&boot, by_hand)).await?,
+        None => within(QUICK, executor.reboot(&boot, cause == RebootCause::Admin)).await?,
         Some(plan) => within(READY, executor.apply_at_boot(plan.as_str(), &boot)).await?,
     };
     let report: RebootReport = parse(&said)?;
@@ -287,6 +316,6 @@ pub(super) async fn reboot(
         RebootReport::NotReady { reason } => Ok(Outcome::ApplyRefused(reason)),
         RebootReport::Accepted => Ok(Outcome::RebootAccepted),
         RebootReport::Refused { reason } => Ok(Outcome::RebootRefused(reason)),
-        RebootReport::AlreadyHappened => Err("the boot to leave is not the running one".to_owned()),
+        RebootReport::AlreadyHappened => Err(EffectError::OtherBoot),
     }
 }

@@ -22,11 +22,11 @@ use lockkeeper_core::{
         change::{AdminOp, Change},
         semaphore::{Halt, Holder},
     },
-    packages::plan::PlanId,
+    packages::{plan::PlanId, unfinished::BrokenPackages},
     reboot::stale::Report,
     workloads::health::HealthReport,
 };
-use lockkeeper_host::{clock, node};
+use lockkeeper_host::{clock, layout, node};
 use lockkeeper_lock::{SlotStore, StoreError};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
@@ -35,11 +35,13 @@ use tokio::{
 use tracing::warn;
 
 use self::{
-    context::{Answer, Context, flushed},
+    context::{Answer, Context, LastUpdate, flushed},
+    error::EffectError,
+    leaving::{RebootCause, Timing},
     packages::evidence,
 };
 use super::{
-    calls::{QUICK, parse, said, within},
+    calls::{CallError, QUICK, parse, within},
     canary::{self, Told},
     hooks,
     input::Input,
@@ -49,6 +51,7 @@ use super::{
 
 mod channel;
 mod context;
+mod error;
 mod images;
 mod leaving;
 mod packages;
@@ -159,25 +162,24 @@ impl Runner {
                 let waiting = self.acquire.take();
                 self.spawn(word, id, leave(context, waiting));
             }
-            Effect::Check => self.spawn(word, id, check(context, state.phase.held().is_some())),
+            Effect::Check => {
+                // After a failed cycle, the node checks while it still holds the slot.
+                let last = state.phase.held().map_or(LastUpdate::Good, |_| LastUpdate::Failed);
+                self.spawn(word, id, check(context, last));
+            }
             Effect::Stage(plan) => {
                 let image = staging::image(state, &plan);
                 self.spawn(word, id, staging::stage(context, plan, image));
             }
             Effect::Probe | Effect::Preflight => {
-                let job = state.phase.job().cloned();
+                let (job, wish) = (state.phase.job().cloned(), settings.blockers.clone());
                 let repairs = job.as_ref().is_some_and(|job| gate::repairs(state, job));
-                let wish = settings.blockers.clone();
-                let schedule = &settings.schedule;
-                let scheduled = !(schedule.windows.is_empty() && schedule.freezes.is_empty());
+                let broken = if repairs { BrokenPackages::Repair } else { BrokenPackages::Block };
+                let timing = Timing::of(settings);
                 if effect == Effect::Probe {
-                    self.spawn(word, id, leaving::probe(context, wish, job, repairs, scheduled));
+                    self.spawn(word, id, leaving::probe(context, wish, job, broken, timing));
                 } else {
-                    self.spawn(
-                        word,
-                        id,
-                        leaving::preflight(context, wish, job, repairs, scheduled),
-                    );
+                    self.spawn(word, id, leaving::preflight(context, wish, job, broken, timing));
                 }
             }
             Effect::Drain => {
@@ -191,10 +193,15 @@ impl Runner {
             Effect::Repair => self.spawn(word, id, packages::repair(context)),
             Effect::Reboot(boot) => {
                 let by_hand = state.phase.held().is_none_or(|job| job.always_reboot);
-                self.spawn(word, id, leaving::reboot(context, boot.0, None, by_hand));
+                let cause = if by_hand { RebootCause::Admin } else { RebootCause::Cycle };
+                self.spawn(word, id, leaving::reboot(context, boot.0, None, cause));
             }
             Effect::ApplyAtBoot { boot, plan } => {
-                self.spawn(word, id, leaving::reboot(context, boot.0, Some(plan), true));
+                self.spawn(
+                    word,
+                    id,
+                    leaving::reboot(context, boot.0, Some(plan), RebootCause::Admin),
+                );
             }
             Effect::Finish(plan) => self.spawn(word, id, finish(context, plan)),
             Effect::Restore => {
@@ -273,11 +280,11 @@ impl Runner {
         &mut self,
         word: &'static str,
         id: EffectId,
-        effort: impl Future<Output = Result<Outcome, String>> + Send + 'static,
+        effort: impl Future<Output = Answer> + Send + 'static,
     ) {
         let sender = self.inputs.clone();
         let task = tokio::spawn(async move {
-            let outcome = effort.await.unwrap_or_else(Outcome::Failed);
+            let outcome = effort.await.unwrap_or_else(|error| Outcome::Failed(chain(&error)));
             let _ = sender.send(Input::Event(Event::Done { id, outcome }));
         });
         if let Some(old) = self.running.insert(word, task.abort_handle()) {
@@ -286,41 +293,46 @@ impl Runner {
     }
 }
 
-/// `failed`: the node checks after a failed cycle, whose slot it still holds.
-async fn check(context: Context, failed: bool) -> Answer {
+async fn check(context: Context, last: LastUpdate) -> Answer {
     if let Err(why) = context.packages().await {
-        warn!("what is not finished in the packages cannot be determined: {why}");
+        warn!("what is not finished in the packages cannot be determined: {}", chain(&why));
     }
-    if let Some(why) = context.metered().await {
-        return Ok(Outcome::Metered(why));
+    if let Some(metered) = context.metered().await {
+        return Ok(metered);
     }
-    context.tell_followers(failed).await;
+    context.tell_followers(last).await;
     let (ripe, silent) =
         canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
-    let verified = JsonOrEmpty::new(ripe.as_ref()).map_err(|error| chain(&error))?;
+    let verified = JsonOrEmpty::new(ripe.as_ref())?;
     let executor = context.executor().await?;
     let (paced, unseen) = match channel::fetch(&context, &executor).await {
         Ok(paced) => (paced, None),
         Err(why) => (None, Some(why)),
     };
-    let paced = JsonOrEmpty::new(paced.as_ref()).map_err(|error| chain(&error))?;
-    let answer = within(CHECK, executor.check(verified, paced)).await;
-    let answer = answer
-        .map_err(|error| lockkeeper_host::layout::is_link().map_or(error, |why| why.to_string()));
-    let answer = answer.map_err(|error| match &unseen {
-        // The cause comes first: the executor only misses what was not fetched.
-        Some(why) if !error.contains(why) => {
-            format!("the channel could not be fetched: {why} (then: {error})")
-        }
-        Some(_) | None => error,
-    });
-    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer?)?;
+    let paced = JsonOrEmpty::new(paced.as_ref())?;
+    let answer = match within(CHECK, executor.check(verified, paced)).await {
+        Ok(answer) => answer,
+        Err(error) => return Err(check_failure(error, unseen)),
+    };
+    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer)?;
     context.show(stale);
     let _ = context.inputs.send(Input::Notes(notes.into_iter().chain(silent.flatten()).collect()));
     context.omaha.looked(context.channel.as_ref(), release.as_ref());
-    let again = channel::show(&context, release, unseen);
+    let again = channel::show(&context, release, unseen.as_ref());
     images::begin(&context, executor);
     Ok(Outcome::Checked { plan, kept_back, reboot, choice, again })
+}
+
+/// Why the executor's check has failed. `unseen`: why the channel could not be fetched before it.
+fn check_failure(error: CallError, unseen: Option<EffectError>) -> EffectError {
+    let error = layout::is_link().map_or(EffectError::Call(error), EffectError::StateIsLink);
+    match unseen {
+        // The cause comes first: the executor only misses what was not fetched.
+        Some(cause) if !chain(&error).contains(&chain(&cause)) => {
+            EffectError::ChannelNotFetched { cause: Box::new(cause), then: Box::new(error) }
+        }
+        Some(_) | None => error,
+    }
 }
 
 async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
@@ -330,7 +342,7 @@ async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
         let _ = waiting.await;
     }
     let left = context.store.leave(&context.lock_groups, &context.node, &context.nonce).await;
-    left.map(|token| Outcome::LeftQueue { held: token.is_some() }).map_err(|error| chain(&error))
+    Ok(Outcome::LeftQueue { held: left?.is_some() })
 }
 
 async fn record(context: Context) -> Answer {
@@ -356,7 +368,7 @@ async fn finish(context: Context, plan: PlanId) -> Answer {
 }
 
 fn applied(answer: zbus::Result<Json<ApplyReport>>) -> Answer {
-    let report: ApplyReport = parse(&answer.map_err(|error| said(&error))?)?;
+    let report: ApplyReport = parse(&answer.map_err(CallError::Reply)?)?;
     Ok(match report {
         ApplyReport::Applied => Outcome::Applied,
         ApplyReport::Refused { reason } => Outcome::ApplyRefused(reason),
@@ -376,7 +388,7 @@ async fn undo(context: Context, plan: PlanId) -> Answer {
     } else {
         context.watched(&executor, &plan, executor.undo(plan.as_str())).await
     };
-    let UndoAnswer { report, notes, log } = parse(&answer.map_err(|error| said(&error))?)?;
+    let UndoAnswer { report, notes, log } = parse(&answer.map_err(CallError::Reply)?)?;
     let notes = (!notes.is_empty()).then(|| {
         let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
         format!("an update was rolled back: {}{log}", reason::list(&notes, NOTES_BYTES))
@@ -407,12 +419,12 @@ async fn restore(context: Context, plan: Option<PlanId>, grace: Duration) -> Ans
 async fn restart_stale(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
-) -> Result<Option<Report>, String> {
+) -> Result<Option<Report>, CallError> {
     let call = tokio::time::timeout(RESTART, executor.restart_stale(plan.as_str())).await;
     match call {
-        Err(_) => Err(format!("the executor did not answer within {} s", RESTART.as_secs())),
+        Err(_) => Err(CallError::Timeout(RESTART)),
         Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
-        Ok(answer) => parse(&answer.map_err(|error| said(&error))?).map(Some),
+        Ok(answer) => parse(&answer.map_err(CallError::Reply)?).map(Some),
     }
 }
 
@@ -437,7 +449,7 @@ async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: boo
 async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
     within(QUICK, context.executor().await?.confirm(plan)).await?;
-    context.tell_followers(false).await;
+    context.tell_followers(LastUpdate::Good).await;
     Ok(Outcome::Confirmed)
 }
 
@@ -446,12 +458,12 @@ async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
 async fn release(context: Context, settle: Duration, was_down: bool) -> Answer {
     flushed(&context.publisher).await?;
     if was_down {
-        let addresses = node::addresses().map_err(|error| chain(&error))?;
-        context.store.all_well(&addresses).await.map_err(|why| why.to_string())?;
+        let addresses = node::addresses()?;
+        context.store.all_well(&addresses).await.map_err(EffectError::Quorum)?;
     }
     let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
-    let released = context.store.release(groups, node, nonce, settle).await;
-    released.map(|()| Outcome::Released).map_err(|error| chain(&error))
+    context.store.release(groups, node, nonce, settle).await?;
+    Ok(Outcome::Released)
 }
 
 async fn publish_halt(context: Context, halt: Halt) -> Answer {
@@ -460,7 +472,7 @@ async fn publish_halt(context: Context, halt: Halt) -> Answer {
     let mut halted = Ok(Outcome::Halted);
     for group in &context.groups {
         if let Err(error) = context.store.halt_after_failure(group, &change).await {
-            halted = Err(chain(&error));
+            halted = Err(error.into());
             break;
         }
     }

@@ -12,7 +12,7 @@ use super::{
     Input,
     context::{Answer, Context},
 };
-use crate::calls::{QUICK, parse, said, within};
+use crate::calls::{CallError, QUICK, parse, within};
 
 /// After so long without a call the executor has left.
 const LEAVES: Duration = Duration::from_secs(35);
@@ -21,13 +21,13 @@ const LEAVES: Duration = Duration::from_secs(35);
 pub(super) async fn repair(context: Context) -> Answer {
     let executor = context.executor().await?;
     let repaired = context.watching_scripts(&executor, executor.repair()).await;
-    repaired.map_err(|error| said(&error))?;
+    repaired.map_err(CallError::Reply)?;
     evidence(context).await
 }
 
 impl Context {
     /// Looks, and has it remembered.
-    pub(super) async fn packages(&self) -> Result<Unfinished, String> {
+    pub(super) async fn packages(&self) -> Result<Unfinished, CallError> {
         let answer = match self.ask().await? {
             // One from before an upgrade is still there.
             Err(error) if is_unknown_method(&error) => {
@@ -36,15 +36,15 @@ impl Context {
             }
             answer => answer,
         };
-        let seen: Unfinished = parse(&answer.map_err(|error| said(&error))?)?;
+        let seen: Unfinished = parse(&answer.map_err(CallError::Reply)?)?;
         let _ = self.inputs.send(Input::Event(Event::Packages(seen.clone())));
         Ok(seen)
     }
 
-    async fn ask(&self) -> Result<zbus::Result<Json<Unfinished>>, String> {
+    async fn ask(&self) -> Result<zbus::Result<Json<Unfinished>>, CallError> {
         let executor = self.executor().await?;
         let answer = tokio::time::timeout(QUICK, executor.unfinished()).await;
-        answer.map_err(|_| format!("the executor did not answer within {} s", QUICK.as_secs()))
+        answer.map_err(|_| CallError::Timeout(QUICK))
     }
 }
 

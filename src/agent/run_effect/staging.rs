@@ -9,7 +9,6 @@ use lockkeeper_core::{
         event::Outcome,
         state::{State, SupplyTask},
     },
-    error::chain,
     packages::plan::{PlanId, SystemImage},
 };
 use lockkeeper_download::pieces::{self, PiecesError};
@@ -19,6 +18,7 @@ use tracing::info;
 use super::{
     channel,
     context::{Answer, Context},
+    error::EffectError,
 };
 use crate::calls::{parse, within};
 
@@ -35,15 +35,15 @@ pub(super) fn image(state: &State, id: &PlanId) -> Option<SystemImage> {
 
 /// Stages a plan.
 pub(super) async fn stage(context: Context, plan: PlanId, image: Option<SystemImage>) -> Answer {
-    if let Some(why) = context.metered().await {
-        return Ok(Outcome::Metered(why));
+    if let Some(metered) = context.metered().await {
+        return Ok(metered);
     }
     let executor = context.executor().await?;
     let staging = async {
         if let Some(image) = &image {
             bring(&context, &executor, &plan, image).await?;
         }
-        within(STAGE, executor.stage(plan.as_str())).await
+        within(STAGE, executor.stage(plan.as_str())).await.map_err(EffectError::Call)
     };
     context.watched(&executor, &plan, staging).await?;
     Ok(Outcome::Staged)
@@ -55,7 +55,7 @@ async fn bring(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
     image: &SystemImage,
-) -> Result<(), String> {
+) -> Result<(), EffectError> {
     // Without a channel somebody has put it there by hand.
     let Some(followed) = &context.channel else { return Ok(()) };
     let (index, path) = channel::bring_index(context, followed, image).await?;
@@ -63,7 +63,7 @@ async fn bring(
     let Lacks::Pieces(runs) = lacks else { return Ok(()) };
     let remote = channel::remote(context, followed)?;
     let pipe = io::pipe().and_then(|(end, start)| Ok((end, wire::sender(start.into())?)));
-    let (receiver, mut sender) = pipe.map_err(|error| error.to_string())?;
+    let (receiver, mut sender) = pipe.map_err(EffectError::Pipe)?;
     let sending = async {
         let sent = pieces::fetch(&remote, &path, &index, &runs, &mut sender).await;
         // Whoever reads sees its end.
@@ -77,9 +77,9 @@ async fn bring(
             Ok(())
         }
         // What ended it comes first: the other end has seen only that nothing comes, or goes, any more.
-        (Err(error @ (PiecesError::Fetch(_) | PiecesError::Unknown(_))), _) => Err(chain(&error)),
-        (_, Err(why)) => Err(why),
-        (Err(error), Ok(())) => Err(chain(&error)),
+        (Err(error @ (PiecesError::Fetch(_) | PiecesError::Unknown(_))), _) => Err(error.into()),
+        (_, Err(error)) => Err(error.into()),
+        (Err(error), Ok(())) => Err(error.into()),
     }
 }
 

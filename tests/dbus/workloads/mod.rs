@@ -451,14 +451,14 @@ async fn what_failed_is_denied_until_an_admin_lifts_it_and_nothing_else_is_lifte
 #[tokio::test]
 async fn a_connection_is_metered_when_network_manager_says_so_and_not_where_it_is_not_there() {
     let bus = Bus::start();
-    assert_eq!(is_metered(&bus.connect().await).await, Ok(false), "nobody is there to say");
+    assert!(!is_metered(&bus.connect().await).await.unwrap(), "nobody is there to say");
     for (says, expected) in [(0, false), (1, true), (2, false), (3, true), (4, false)] {
         let manager = NetworkManager(Some(says)).serve(bus.connect().await).await;
-        assert_eq!(is_metered(&bus.connect().await).await, Ok(expected), "{says}");
+        assert_eq!(is_metered(&bus.connect().await).await.unwrap(), expected, "{says}");
         manager.close().await.unwrap();
     }
     let _ill = NetworkManager(None).serve(bus.connect().await).await;
-    let why = is_metered(&bus.connect().await).await.unwrap_err();
+    let why = is_metered(&bus.connect().await).await.unwrap_err().to_string();
     assert!(why.contains("it is not well"), "{why}");
 }
 

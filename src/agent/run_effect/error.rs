@@ -1,0 +1,58 @@
+//! Why an effect has failed.
+
+use std::io;
+
+use lockkeeper_core::error::chain;
+use lockkeeper_download::{DownloadError, PacerError, pieces::PiecesError};
+use lockkeeper_host::{layout::StateIsLink, node::NodeError};
+use lockkeeper_lock::{StoreError, etcd::QuorumError};
+
+use crate::{calls::CallError, canary::CanaryError};
+
+/// Why an effect has failed. Print it with [`chain`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EffectError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Canary(#[from] CanaryError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Download(#[from] DownloadError),
+    #[error(transparent)]
+    Pacer(#[from] PacerError),
+    #[error(transparent)]
+    Pieces(#[from] PiecesError),
+    #[error(transparent)]
+    Version(#[from] semver::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{0}")]
+    Pipe(io::Error),
+    #[error("{0}")]
+    Quorum(QuorumError),
+    #[error("{0}")]
+    StateIsLink(StateIsLink),
+    #[error("the channel could not be fetched: {} (then: {})", chain(&**.cause), chain(&**.then))]
+    ChannelNotFetched { cause: Box<Self>, then: Box<Self> },
+    #[error("downloads cannot be cancelled: {0}")]
+    DownloadsNotCancelled(CallError),
+    #[error("the slot was taken away (rebootctl unlock)")]
+    SlotTaken,
+    /// Holds the store's last failure, if it has answered.
+    #[error(
+        "this node's record could not be published in the lock store: {}",
+        .0.as_deref().unwrap_or("no answer")
+    )]
+    NotPublished(Option<String>),
+    /// Holds the executor's text.
+    #[error("{0}")]
+    HookRefused(String),
+    #[error("what is still starting cannot be determined: no answer")]
+    AwaitedUnknown,
+    #[error("the boot to leave is not the running one")]
+    OtherBoot,
+}
