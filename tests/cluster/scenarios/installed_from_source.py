@@ -160,3 +160,9 @@ def keeps_the_files_of_others(lab: Lab, node: Node) -> None:
     for target in ("install", "uninstall"):
         assert_refused(node, "the package lockkeeper is installed", target)
     assert node.script("dpkg --verify lockkeeper") == ""
+
+    node.script("apt-get -qy remove lockkeeper; systemctl mask lockkeeperd")
+    make(node, "install")
+    assert not node.processes("lockkeeperd.service"), "a masked agent is not started"
+    make(node, "uninstall")
+    assert node.path(MOTD).exists(), "the files of a removed package stay"
