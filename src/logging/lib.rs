@@ -46,14 +46,27 @@ fn subscriber<W>(
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    let filter: Targets =
-        filter.parse().map_err(|source| LogError::Filter { text: filter.to_owned(), source })?;
+    let filter: Targets = normalize(filter)
+        .parse()
+        .map_err(|source| LogError::Filter { text: filter.to_owned(), source })?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(Level::TRACE)
         .with_ansi(false)
         .with_writer(writer)
         .event_format(line);
     Ok(lines.finish().with(filter))
+}
+
+/// Drops empty directives, and translates the module paths of version 0.1, which was one crate.
+fn normalize(filter: &str) -> String {
+    let directives: Vec<&str> =
+        filter.split(',').filter(|directive| !directive.is_empty()).collect();
+    directives
+        .join(",")
+        .replace("lockkeeper::daemon", "lockkeeper_agent")
+        .replace("lockkeeper::adapters::", "lockkeeper_")
+        .replace("lockkeeper::adapters", "lockkeeper")
+        .replace("lockkeeper::", "lockkeeper_")
 }
 
 /// One event: `message key=value` lines, each with its priority when it goes to the journal (which
@@ -152,6 +165,14 @@ mod tests {
             tracing::debug!("ours too, but too fine");
         });
         assert_eq!(text, "<6>ours\n");
+    }
+
+    #[test]
+    fn filters_of_earlier_versions_keep_working() {
+        for filter in ["lockkeeper::daemon=debug", "lockkeeper=debug", "debug,"] {
+            let log = || tracing::debug!(target: "lockkeeper_agent::driver", "step");
+            assert_eq!(written(filter, Line::Journal, log), "<7>step\n", "{filter}");
+        }
     }
 
     #[test]
