@@ -16,6 +16,7 @@ use lockkeeper_host::{clock, state_file};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+pub(crate) use super::users::Before;
 use super::{checks, meanwhile, users};
 use crate::{context::Context, error::WorkloadError, reboot::stale};
 
@@ -48,15 +49,6 @@ pub async fn record(context: &Context) -> Result<(), WorkloadError> {
         "recorded what is running"
     );
     Ok(())
-}
-
-/// What follows the renewal of a record.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Before {
-    /// The machine reboots.
-    Reboot,
-    /// Workloads are restored.
-    Restore,
 }
 
 /// Brings the record up to date that was taken in this boot: packages take their time, and people go on working

@@ -26,10 +26,7 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::{
-    order::{Answer, Order, Task},
-    record::Before,
-};
+use super::order::{Answer, Order, Task};
 use crate::{context::Context, error::WorkloadError};
 
 /// So many are asked at once.
@@ -89,6 +86,15 @@ async fn patiently(context: &Context, user: &Lingering) -> Result<Option<Record>
             answer => return answer,
         }
     }
+}
+
+/// What follows the renewal of a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Before {
+    /// The machine reboots.
+    Reboot,
+    /// Workloads are restored.
+    Restore,
 }
 
 /// The record, with what its users run brought up to date. What cannot be seen stays as it is.
