@@ -35,7 +35,8 @@ impl<T> Json<T> {
     where
         T: DeserializeOwned,
     {
-        serde_json::from_str(&self.text)
+        // As state files are read, so that a type that is in both has one deserializer in the program.
+        serde_json::from_slice(self.text.as_bytes())
     }
 
     /// The same text: an `Option` that has a value is serialized as that value.
