@@ -1,5 +1,5 @@
 //! The store and the processes that want its slots. Each waiter decides with the real
-//! `core::turn::Look::step`; what it then sends is what `adapters/slots/etcd/wait.rs` sends.
+//! `core::turn::Look::step`; what it then sends is what `lock/etcd/wait.rs` sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
