@@ -1,4 +1,5 @@
-//! The packages that a release lets a node have.
+//! Determines which package versions a channel's release allows on a node. The package selection
+//! rules reject all other versions.
 
 use std::collections::BTreeMap;
 
@@ -8,80 +9,82 @@ use super::{
 };
 use crate::packages::choice::origin::Distribution;
 
-/// Architectures of what runs on each: as installed, that is as good as the machine's own.
+/// Architecture names of architecture-independent packages, which count as native once installed.
 const ON_EACH: [&str; 2] = ["all", "noarch"];
 
-/// A package that is installed in another version than the release has.
+/// A package whose installed version differs from the version in the release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lack<'a> {
-    /// As the release has it, `name:arch`.
+    /// The package's `name:arch` as listed in the release.
     pub package: &'a str,
-    /// The version that is installed.
     pub installed: &'a str,
-    /// What the release has.
+    /// The release's entry for the package.
     pub wanted: &'a Package,
 }
 
-/// What becomes of installed packages that are newer than those of the release.
+/// How to treat installed packages that are newer than the release's versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewerVersions {
-    /// They stay.
+    /// Keep the newer installed versions.
     Keep,
-    /// They are downgraded.
+    /// Downgrade the packages to the release's versions.
     Replace,
 }
 
 /// Why a release does not allow a package.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion<'a> {
-    /// Nothing is allowed, for the reason given to [`Allowed::nothing`].
+    /// No package is allowed, for the reason given to [`AllowedPackages::nothing`].
     #[error("{0}")]
     Everything(&'a str),
-    /// This release does not list the package.
-    #[error("{0} does not have it")]
+    /// The named release does not list the package.
+    #[error("{0} does not include this package")]
     NotListed(&'a str),
-    /// The release lists another version.
+    /// The release lists a different version of the package.
     #[error("{release} has {version}")]
     OtherVersion {
-        /// The release and its channel.
+        /// Describes the release and its channel: `release 2026.9.0 of stable`.
         release: &'a str,
-        /// The version that it lists.
+        /// The package version that the release lists.
         version: &'a str,
     },
-    /// This release lists another digest.
-    #[error("the archive's file of it is not the one that {0} has")]
+    /// The named release lists a different digest for the package file.
+    #[error("the package file in the archive does not match the digest in {0}")]
     OtherFile(&'a str),
     /// The digest differs, and the release has no set for the machine's CPU variant.
     #[error(
-        "the archive's file of it is not the one that {release} has; this machine takes {variant} \
-         packages, so the release needs a set for {variant}"
+        "the package file in the archive does not match the digest in {release}; this machine uses {variant} \
+            packages, so the release needs a set for {variant}"
     )]
     OtherVariant {
-        /// The release and its channel.
+        /// Describes the release and its channel: `release 2026.9.0 of stable`.
         release: &'a str,
         /// The machine's CPU variant.
         variant: &'a str,
     },
 }
 
-/// What a node may install by the channel that it follows; of no other package is anything installed.
+/// The package versions that a node's channel allows it to install. No other package may be
+/// installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Allowed {
-    /// What says so: `release 2026.9.0 of stable`; why nothing may be installed, where there is none.
+    /// Names the release for messages (`release 2026.9.0 of stable`). Without a release, holds the
+    /// reason why nothing may be installed.
     words: String,
-    /// By `name:arch`; `None`: nothing at all.
+    /// The allowed packages by `name:arch`, or `None` if nothing may be installed.
     packages: Option<BTreeMap<String, Package>>,
-    /// The machine's own architecture.
+    /// The machine's native architecture.
     native: String,
     /// The machine's CPU variant, if the release has no set for it.
     missing_variant: Option<String>,
     back: bool,
-    /// Archives that the packages are in, beside the node's own.
+    /// Archives that provide the packages, in addition to the node's configured sources.
     pub archives: Vec<Archive>,
 }
 
 impl Allowed {
-    /// What a release has for a system. One that has nothing for it allows nothing.
+    /// Returns the packages that `release` lists for `system`. A release without a set for that
+    /// system allows nothing.
     #[must_use]
     pub fn by(
         channel: &str,
@@ -109,7 +112,7 @@ impl Allowed {
         }
     }
 
-    /// Nothing, for this reason.
+    /// Allows no packages at all, and keeps the reason for messages.
     #[must_use]
     pub fn nothing(why: String) -> Self {
         Self {
@@ -122,24 +125,25 @@ impl Allowed {
         }
     }
 
-    /// Why nothing may be installed; `None` when there is something that may.
+    /// Returns why nothing may be installed, or `None` if the release has a set for this node.
     #[must_use]
     pub fn why_nothing(&self) -> Option<&str> {
         self.packages.is_none().then_some(self.words.as_str())
     }
 
-    /// The packages whose newer versions are to be replaced, if any are.
+    /// Returns the versions to downgrade to, or nothing if newer installed versions are kept.
     pub fn leads_back_to(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().flatten().map(|(_, package)| package).filter(|_| self.back)
     }
 
-    /// Whether newer versions are to be replaced.
+    /// Returns whether installed packages that are newer than the release must be downgraded.
     #[must_use]
     pub const fn leads_back(&self) -> bool {
         self.back
     }
 
-    /// Why `version` of `package` (`name:arch`) may not be installed; `None` when it may.
+    /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it is
+    /// allowed.
     #[must_use]
     pub fn objection(&self, package: &str, version: &str) -> Option<Exclusion<'_>> {
         let Some(packages) = &self.packages else {
@@ -154,7 +158,8 @@ impl Allowed {
         }
     }
 
-    /// Why a file of a version that may be installed may not be.
+    /// Returns why a package file is rejected although its version is allowed: its digest is
+    /// missing or differs from the release's.
     #[must_use]
     pub fn file_objection(&self, package: &str, sha256: Option<&str>) -> Option<Exclusion<'_>> {
         let known = self.packages.as_ref()?.get(package)?;
@@ -166,21 +171,23 @@ impl Allowed {
         })
     }
 
-    /// Whether two names (`name:arch`) are of one installed package, which may be for each architecture
-    /// today and for this one tomorrow.
+    /// Returns whether two `name:arch` keys refer to the same installed package. A package can
+    /// switch between architecture-independent and native from one version to the next.
     #[must_use]
     pub fn is_same(&self, one: &str, other: &str) -> bool {
         one == other || self.parts(one) == self.parts(other)
     }
 
-    /// Name and architecture of a package; none where that is the machine's own, or each.
+    /// Splits `name:arch`. The architecture is `None` for native and architecture-independent
+    /// packages.
     fn parts<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
         let (name, arch) = package.rsplit_once(':').unwrap_or((package, ""));
         let own = ON_EACH.contains(&arch) || arch == self.native;
         (name, (!own).then_some(arch))
     }
 
-    /// What is installed in another version than the release has; `installed`: versions by `name:arch`.
+    /// Returns the installed packages whose version differs from the release's. `installed` maps
+    /// `name:arch` to the installed version.
     #[must_use]
     pub fn lacks<'a>(&'a self, installed: &'a BTreeMap<String, String>) -> Vec<Lack<'a>> {
         let lack = |(package, wanted): (&'a String, &'a Package)| {
@@ -191,7 +198,8 @@ impl Allowed {
         self.packages.iter().flatten().filter_map(lack).collect()
     }
 
-    /// The installed version of a package, under whichever architecture.
+    /// Returns the installed version of `package`, treating native and architecture-independent
+    /// builds as the same package.
     fn find<'a>(
         &self,
         installed: &'a BTreeMap<String, String>,
@@ -274,7 +282,7 @@ mod tests {
         );
         assert_eq!(
             said("openssl:i386", "3.0.14").unwrap(),
-            "release 2026.9.0 of stable does not have it"
+            "release 2026.9.0 of stable does not include this package"
         );
     }
 

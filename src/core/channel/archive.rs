@@ -1,36 +1,38 @@
-//! Archives that a release brings along: a snapshot, say, that keeps what the others have replaced.
+//! Extra apt archives that a release can name, such as a snapshot that keeps package versions which
+//! the regular archives have replaced.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Where only root puts keys: a file elsewhere may be anybody's.
+/// Keyring directories that only root can write. A keyring elsewhere could belong to any user.
 const KEYRINGS: [&str; 3] =
     ["/usr/share/keyrings/", "/etc/apt/keyrings/", "/etc/apt/trusted.gpg.d/"];
-/// The most that one set may bring.
+/// The maximum number of archives in one set of a release.
 pub(super) const MOST: usize = 16;
 
-/// One archive, as sources.list(5) has it. It is as trusted as any other: by its own signature, with
-/// keys that the node has.
+/// One apt archive in the terms of sources.list(5). Like any other archive, it is trusted only
+/// through its own signature, verified with keys on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Archive {
-    /// Where it is: `https://snapshot.example.com/debian/20260901T000000Z`.
+    /// The archive's base URI: `https://snapshot.example.com/debian/20260901T000000Z`.
     pub uri: String,
-    /// The suite, or a path that ends with `/`.
+    /// The archive's suite, or for a flat repository a path that ends with `/`.
     pub suite: String,
-    /// The components; none with a path.
+    /// The archive's components. Empty if `suite` is a path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub components: Vec<String>,
-    /// The file on the node with the keys that may have signed it; otherwise those that apt trusts.
+    /// The keyring file on the node that verifies the archive. Without it, apt uses its trusted
+    /// keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed_by: Option<String>,
-    /// It may be older than it says of itself: a snapshot is never signed again.
+    /// Accept the archive after its `Valid-Until` date, because a snapshot is never re-signed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_be_expired: bool,
 }
 
-/// What of one line in sources.list(5) is not understood, or not wanted.
+/// A sources.list(5) line that is malformed or not allowed in a release.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0}; write it like \"deb [check-valid-until=no] https://snapshot.example.com/debian/2026 bookworm main\""
@@ -40,39 +42,33 @@ pub struct NoArchive(InvalidArchive);
 /// Why a release cannot contain an archive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidArchive {
-    /// The line does not begin with `deb`.
-    #[error("{0:?} is no line of \"deb\"")]
+    #[error("{0:?} does not start with \"deb\"")]
     NotDeb(String),
-    /// The line's options are not closed.
-    #[error("{0:?} has no \"]\"")]
+    #[error("{0:?} has no closing \"]\"")]
     OpenOptions(String),
-    /// An option is not allowed.
-    #[error("{line:?} has {option}, which a release must not have")]
+    #[error("{line:?} has {option}, which is not allowed in a release")]
     Option {
-        /// The whole line.
         line: String,
-        /// The option, with its value.
+        /// The forbidden option with its value: `trusted=yes`.
         option: String,
     },
-    /// The address is not a plain HTTP or HTTPS URL.
-    #[error("{0:?} is no address of an archive (http:// or https://)")]
+    /// The archive's address is not a plain HTTP or HTTPS URL.
+    #[error("{0:?} is not a valid archive URL (http:// or https://)")]
     Uri(String),
-    /// The suite is malformed, or does not fit the components.
-    #[error("{0:?} is no suite with components")]
+    /// The suite is malformed, or components are missing after a suite name or present after a
+    /// path.
+    #[error("{0:?} is not a valid suite: use a name followed by components, or a path that ends with \"/\"")]
     Suite(String),
-    /// A component is malformed.
-    #[error("{0:?} is no component")]
+    #[error("{0:?} is not a valid component")]
     Component(String),
-    /// `signed-by` names a file that others than root may control.
-    #[error("{0:?} is no file with keys directly below one of {directories}", directories = KEYRINGS.join(", "))]
+    /// `signed-by` names a file that users other than root may control.
+    #[error("{0:?} is not a keyring file directly in one of {directories}", directories = KEYRINGS.join(", "))]
     Keyring(String),
 }
 
 impl Archive {
-    /// Reads a line as sources.list(5) has it.
-    ///
-    /// # Errors
-    /// When it is none, or has an option that a release must not have.
+    /// Parses a one-line sources.list(5) entry. Only the options `signed-by` and
+    /// `check-valid-until=no` are allowed.
     pub fn parse(line: &str) -> Result<Self, NoArchive> {
         let wrong = |variant: fn(String) -> InvalidArchive| NoArchive(variant(line.to_owned()));
         let rest = line.trim().strip_prefix("deb ").ok_or_else(|| wrong(InvalidArchive::NotDeb))?;
@@ -103,7 +99,8 @@ impl Archive {
         Ok(archive)
     }
 
-    /// What would mean something else to apt.
+    /// Rejects values that could change the meaning of the line for apt, and keyrings outside the
+    /// root-only directories.
     pub(super) fn check(&self) -> Result<(), InvalidArchive> {
         let word = |text: &str, more: &str| {
             !text.is_empty()
@@ -132,7 +129,7 @@ impl Archive {
 }
 
 impl fmt::Display for Archive {
-    /// The line for apt.
+    /// Formats the archive as a sources.list(5) line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.signed_by.as_ref().map(|path| format!("signed-by={path}"));
         let expired = self.may_be_expired.then(|| "check-valid-until=no".to_owned());
@@ -165,18 +162,18 @@ mod tests {
         for (line, why) in [
             ("deb [trusted=yes] http://a.example.com ./", "has trusted=yes"),
             ("deb [allow-insecure=yes] http://a.example.com ./", "has allow-insecure=yes"),
-            ("deb-src http://a.example.com ./", "is no line of"),
-            ("deb file:/srv/archive ./", "is no address"),
-            ("deb http://a.example.com bookworm", "is no suite with components"),
-            ("deb http://a.example.com ./ main", "is no suite with components"),
-            ("deb http://a.example.com/[x] ./", "is no address"),
-            ("deb [signed-by=a.gpg] http://a.example.com ./", "is no file with keys"),
-            ("deb [signed-by=/tmp/a.gpg] http://a.example.com ./", "is no file with keys"),
+            ("deb-src http://a.example.com ./", "does not start with"),
+            ("deb file:/srv/archive ./", "is not a valid archive URL"),
+            ("deb http://a.example.com bookworm", "is not a valid suite"),
+            ("deb http://a.example.com ./ main", "is not a valid suite"),
+            ("deb http://a.example.com/[x] ./", "is not a valid archive URL"),
+            ("deb [signed-by=a.gpg] http://a.example.com ./", "is not a keyring file"),
+            ("deb [signed-by=/tmp/a.gpg] http://a.example.com ./", "is not a keyring file"),
             (
                 "deb [signed-by=/etc/apt/keyrings/../../tmp/a.gpg] http://a.example.com ./",
-                "is no file with keys",
+                "is not a keyring file",
             ),
-            ("deb", "is no line of"),
+            ("deb", "does not start with"),
         ] {
             let said = Archive::parse(line).unwrap_err().to_string();
             assert!(said.contains(why), "{said}");

@@ -1,16 +1,18 @@
-//! The rollback of a release that was recalled: to which older one, or nowhere.
+//! Determines which older release, if any, nodes roll back to when their release is recalled.
 //!
-//! It belongs to the release that was recalled. Agents of 0.1 know only a mark on the older release
-//! ([`Offer::downgrade`]), by which nodes leave *every* recalled release that is newer. So the mark is set for them
-//! no longer than somebody needs it, and what only the mark says is obeyed where it can mean one thing only.
+//! The rollback target is stored with the recalled release. Version 0.1 agents only know a flag on
+//! the older release ([`ReleaseOffer::downgrade`]), which makes them leave *every* newer recalled
+//! release. The flag is therefore set only while some node needs it, and a flag without an explicit
+//! target is followed only if it is unambiguous.
 
 use jiff::Timestamp;
 
 use super::listing::{Back, Listing, Offer};
 
 impl Listing {
-    /// The older release that nodes go back to which run this one; `None`: they stay. Where the older one was
-    /// recalled as well, its own rollback is followed.
+    /// Returns the older release that nodes running the recalled release `from` roll back to, or
+    /// `None` if they stay. If that older release was recalled too, follows its rollback target in
+    /// turn.
     #[must_use]
     pub fn way_back(&self, from: &Offer) -> Option<&Offer> {
         let mut to = self.step_back(from)?;
@@ -30,8 +32,9 @@ impl Listing {
         to.filter(|to| to.version < from.version)
     }
 
-    /// What a mark on an older release says of one of which nothing else is said. Nobody knows for which recall a
-    /// mark was set: it counts where only this one can be meant, and leads past nothing that is good.
+    /// Infers the rollback target of a recalled release from the legacy `downgrade` flag. The flag
+    /// does not record which recall it was set for, so it counts only if no other recall can be
+    /// meant and the rollback skips no good release.
     fn marked(&self, from: &Offer) -> Option<&Offer> {
         let older = self.releases.iter().filter(|offer| offer.version < from.version);
         let good = older.filter(|offer| offer.recalled.is_none());
@@ -44,7 +47,9 @@ impl Listing {
         (!self.releases.iter().filter(others).any(meant)).then_some(to)
     }
 
-    /// Sets what agents of 0.1 read in place of [`Offer::back`], and of [`Offer::holds`].
+    /// Updates the fields that version 0.1 agents read: sets the `downgrade` flags, which stand in
+    /// for [`ReleaseOffer::recall_action`], and clears the barriers of recalled releases, which
+    /// stands in for [`ReleaseOffer::active_barrier`].
     pub(super) fn mark_for_old_agents(&mut self, now: Timestamp) {
         let marks = |to: &Offer| {
             let newer = self.releases.iter().filter(|from| from.version > to.version);
@@ -62,7 +67,8 @@ impl Listing {
         }
     }
 
-    /// Whether every node that runs this release has a newer one on offer: it needs no rollback.
+    /// Returns whether every node that runs `from` is offered a newer release, which makes a
+    /// rollback unnecessary.
     fn leads_on(&self, from: &Offer, now: Timestamp) -> bool {
         self.releases.iter().any(|offer| {
             offer.version > from.version
@@ -86,7 +92,9 @@ mod tests {
         Timestamp::from_second(1_800_000_000).unwrap()
     }
 
-    /// `1 marked`, `2 recalled`, `3 recalled to 1`, `4 recalled to stay`, `5`: releases 1.0.0 and so on.
+    /// Builds a listing from specs such as `1 marked`, `2 recalled`, `3 recalled to 1`, `4 recalled
+    /// to stay` or `5`. The number is the major version, and `marked` sets the legacy `downgrade`
+    /// flag.
     fn listing(offers: &[&str]) -> Listing {
         let mut listing = Listing::new("stable");
         for text in offers {
@@ -104,7 +112,8 @@ mod tests {
         listing
     }
 
-    /// Where nodes go that run the last release; 0: nowhere.
+    /// Returns the major version that nodes running the last listed release roll back to, or 0 if
+    /// they stay.
     fn back(offers: &[&str]) -> u64 {
         let listing = listing(offers);
         listing.way_back(listing.releases.last().unwrap()).map_or(0, |to| to.version.major)
@@ -132,13 +141,13 @@ mod tests {
         for (offers, to) in [
             (&["1", "2 marked", "3 recalled"][..], 2),
             (&["1 marked", "2 marked", "3 recalled"], 2),
-            // It was set for another recall, or may have been.
+            // The `downgrade` flag may have been set for a different recall.
             (&["1 marked", "2 recalled", "3 recalled"], 0),
             (&["1 marked", "2 recalled", "3", "4", "5 recalled"], 0),
             (&["1 marked", "2 recalled to 1", "3 recalled"], 0),
-            // It came from another channel with its release.
+            // The `downgrade` flag was copied from another channel along with its release.
             (&["1 marked", "2", "3 recalled"], 0),
-            // The other recall says of itself where it leads.
+            // The other recalled release has an explicit action, so the flag is unambiguous.
             (&["1", "2 marked", "3 recalled to stay", "4 recalled"], 2),
         ] {
             assert_eq!(back(offers), to, "{offers:?}");
@@ -159,7 +168,7 @@ mod tests {
         };
         for (offers, marked) in [
             (&["1", "2 recalled to 1"][..], &[1][..]),
-            // A newer one is there for everybody who ran the bad one.
+            // Every node that ran the recalled release 2 is offered the newer release 3.
             (&["1 marked", "2 recalled to 1", "3", "4 recalled to stay"], &[]),
             (&["1 marked", "2 recalled to 1", "3 recalled to stay"], &[1]),
             (&["1 marked", "2 recalled", "3 recalled to stay"], &[1]),
@@ -172,7 +181,7 @@ mod tests {
         let mut spreading = listing(&["1", "2 recalled to 1", "3"]);
         spreading.releases[2].rollout = Rollout::Share(0.5);
         spreading.mark_for_old_agents(now());
-        assert!(spreading.releases[0].downgrade, "not everybody may have 3.0.0 yet");
+        assert!(spreading.releases[0].downgrade, "3.0.0 is not yet offered to all nodes");
     }
 
     #[test]
@@ -181,7 +190,7 @@ mod tests {
         let text = serde_json::to_string(&listing).unwrap();
         assert!(text.contains(r#""x-back-to":"1.0.0""#) && text.contains(r#""x-back-to":"stay""#));
         assert_eq!(Listing::parse(text.as_bytes(), "stable").unwrap(), listing);
-        // Somebody's own remark of this name opens no way.
+        // An unrelated user-defined `x-back-to` value must not cause a rollback.
         let text = text.replace("\"1.0.0\"}", "[1]}");
         let read = Listing::parse(text.as_bytes(), "stable").unwrap();
         assert_eq!(read.releases[1].back, Some(Back::Stay));

@@ -1,4 +1,5 @@
-//! Which release of a channel may this node have, and why none of the others?
+//! Chooses the release that a node may install from a channel's listing, and explains why newer
+//! releases are held back.
 
 use std::{cmp::Reverse, collections::BTreeSet, fmt};
 
@@ -12,30 +13,31 @@ use super::{
     rollout::Position,
 };
 
-/// What matters of a node.
+/// The facts about a node that determine which release it may install.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its identity; with a release it makes its place in the order of the rollout.
+    /// The node's id. Hashed with a release's version, it gives the node's position in that
+    /// rollout.
     pub id: String,
-    /// The release it runs; `None` when it has had none yet.
+    /// The release that the node runs, or `None` if it has not run one yet.
     pub current: Option<Version>,
-    /// A release of which it has installed something, and not all.
+    /// A release that is only partly installed on the node.
     pub partial: Option<Version>,
-    /// The version of lockkeeper on it.
+    /// The lockkeeper version on the node.
     pub agent: Version,
-    /// The releases that its admin allows; `None`: all.
+    /// The releases allowed by the node's `channel.within` setting. `None` allows all.
     pub within: Option<VersionReq>,
-    /// Releases that failed here.
+    /// Releases that failed on this node.
     pub denied: BTreeSet<Version>,
-    /// What a server lets it have next, where one paces.
+    /// The releases that the pacing server allows next, if one is configured.
     pub paced: Option<Paced>,
 }
 
 impl Node {
-    /// The node with this id, which remembers this and runs this version of lockkeeper.
+    /// Describes the local node from its stored release state and this build's version.
     ///
     /// # Errors
-    /// When that is no version.
+    /// Fails if this build's version is not a valid semantic version.
     pub fn of(
         memory: &Memory,
         id: String,
@@ -54,60 +56,60 @@ impl Node {
     }
 }
 
-/// What is decided.
+/// The release chosen for a node, and the reasons why others are held back.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice<'a> {
-    /// The release to update to; `None`: stay.
+    /// The release to update to, or `None` if the node stays on its current release.
     pub target: Option<&'a Offer>,
-    /// The target is older than what was withdrawn here, and the channel says to go back to it.
+    /// Whether the target is an older release that the channel names as the rollback for a recalled
+    /// one.
     pub back: bool,
-    /// Why not another that would be newer, the newest first; and what is to be known of the one
-    /// that runs.
+    /// Newer releases that are held back, newest first, and a note if the installed release is
+    /// recalled or a dead end.
     pub held: Vec<Held>,
 }
 
-/// A release that is not taken.
+/// A release that a node may not install, with the reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Held {
-    /// Which one.
     pub version: Version,
-    /// Why.
     pub why: Why,
 }
 
-/// Why a release is not taken.
+/// Why a node may not install a release.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Why {
-    /// The one that runs leads nowhere.
+    /// The running release is a dead end: no update is allowed from it.
     DeadEnd(String),
-    /// The channel has withdrawn it.
+    /// The release was withdrawn from the channel, for the given reason.
     Recalled(String),
-    /// It failed on this node.
+    /// The release failed on this node earlier.
     Denied,
-    /// The admin of this node does not allow it.
+    /// The node's `channel.within` setting excludes the release.
     NotWithin(VersionReq),
-    /// The server that paces does not let this node have it now.
+    /// The pacing server does not currently allow the release on this node.
     NotPaced(Paced),
-    /// Another has to be run before.
+    /// The node must first run an earlier barrier release.
     Barrier {
-        /// That one.
+        /// The version of the barrier release.
         version: Version,
-        /// Its reason.
+        /// Why every node must run the barrier release.
         reason: String,
     },
-    /// It is no update from what runs.
+    /// The release is only available as an update from the given versions, and the node runs none
+    /// of them.
     NotFrom(VersionReq),
-    /// Another lockkeeper is needed.
+    /// The release needs at least the given lockkeeper version.
     Agent(Version),
-    /// Its time is over.
+    /// The release's offer expired at the given time.
     Expired(Timestamp),
-    /// It is not this node's turn.
+    /// The rollout has not reached this node yet.
     Rollout {
-        /// The share it is offered to.
+        /// The fraction of nodes that the release is currently offered to.
         share: f64,
-        /// The node's place.
+        /// This node's position in the rollout, between 0 and 1.
         position: f64,
-        /// When it is this node's turn; `None` when that is not decided.
+        /// When the rollout reaches this node, or `None` if it does not advance automatically.
         at: Option<Timestamp>,
     },
 }
@@ -120,14 +122,14 @@ impl fmt::Display for Held {
             Why::Recalled(why) => write!(f, "{version} was recalled: {why}"),
             Why::Denied => write!(
                 f,
-                "{version} failed on this node (`rebootctl allow {version}` lets it be tried again)"
+                "{version} failed on this node (run `rebootctl allow {version}` to try it again)"
             ),
             Why::NotWithin(req) => write!(f, "{version} is not within {req}"),
             Why::NotPaced(paced) => write!(f, "{version} is {paced}"),
             Why::Barrier { version: barrier, reason } => {
                 write!(f, "{version} is held by barrier {barrier}: {reason}")
             }
-            Why::NotFrom(req) => write!(f, "{version} is an update from {req} only"),
+            Why::NotFrom(req) => write!(f, "{version} can only be installed as an update from {req}"),
             Why::Agent(need) => write!(f, "{version} needs lockkeeper {need}"),
             Why::Expired(at) => write!(f, "{version} expired at {at}"),
             Why::Rollout { share, position, at } => {
@@ -135,14 +137,14 @@ impl fmt::Display for Held {
                 write!(f, "{version} is offered to {share}, this node is at {position}")?;
                 match at {
                     Some(at) => write!(f, ", about {at}"),
-                    None => f.write_str(", and the rollout does not go on by itself"),
+                    None => f.write_str(", and the rollout does not advance automatically"),
                 }
             }
         }
     }
 }
 
-/// `40 %`, with a digit more where it makes the difference.
+/// Formats a fraction as `40 %`, with one decimal place if the percentage is not a whole number.
 fn percent(fraction: f64) -> String {
     let percent = fraction * 100.0;
     if (percent - percent.round()).abs() < 0.05 {
@@ -152,8 +154,8 @@ fn percent(fraction: f64) -> String {
     }
 }
 
-/// The greatest release that nothing stands against. Greater than what runs, but where what runs was
-/// recalled and the channel names one to go back to.
+/// Chooses the highest release that the node may install. The target is newer than the running
+/// release, unless that release was recalled and the channel names an older one to roll back to.
 #[must_use]
 pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'a> {
     let mut held = Vec::new();
@@ -165,7 +167,7 @@ pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'
         let held = vec![Held { version: offer.version.clone(), why: Why::DeadEnd(why.clone()) }];
         return Choice { target: None, back: false, held };
     }
-    // What is installed of two releases was withdrawn as soon as one of them was.
+    // A node with packages of two releases counts as recalled if either release was recalled.
     let mut installed: Vec<&Offer> = [node.partial.as_ref(), runs]
         .into_iter()
         .flatten()
@@ -182,13 +184,13 @@ pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'
     let leads_on = |offer: &&Offer| forward(offer) || to == Some(*offer);
     let mut candidates: Vec<&Offer> = listing.releases.iter().filter(leads_on).collect();
     candidates.sort_by_key(|offer| Reverse(&offer.version));
-    // The lowest one that has not been passed.
+    // Find the lowest barrier release that the node has not passed yet.
     let ahead = |offer: &&&Offer| offer.holds().is_some() && forward(offer);
     let barrier = candidates.iter().rfind(ahead).copied();
     let mut target = None;
     for offer in candidates {
         let found = objection(offer, barrier, node, now);
-        // A server that paces has no say in what the channel has rolled back.
+        // A pacing server cannot hold back a rollback that the channel orders.
         let found = found.or_else(|| not_paced(offer, node).filter(|_| forward(offer)));
         match found {
             None => {
@@ -208,7 +210,8 @@ pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'
     Choice { target, back, held }
 }
 
-/// What stands against a release; what no time fixes comes first.
+/// Returns why the node may not install `offer`. Reasons that waiting cannot clear are checked
+/// first.
 fn objection(offer: &Offer, barrier: Option<&Offer>, node: &Node, now: Timestamp) -> Option<Why> {
     if let Some(why) = &offer.recalled {
         return Some(Why::Recalled(why.clone()));
@@ -241,22 +244,23 @@ fn objection(offer: &Offer, barrier: Option<&Offer>, node: &Node, now: Timestamp
     })
 }
 
-/// What a server that paces has against a release: the last to be asked.
+/// Returns a hold reason if the pacing server does not allow `offer`. Checked after the channel's
+/// own conditions.
 fn not_paced(offer: &Offer, node: &Node) -> Option<Why> {
     let paced = node.paced.as_ref().filter(|paced| !paced.versions.contains(&offer.version))?;
     Some(Why::NotPaced(paced.clone()))
 }
 
 impl Choice<'_> {
-    /// The release whose packages the node may have now: the one to update to, or the one that runs,
-    /// while the channel still has it and has not withdrawn it.
+    /// Returns the release whose packages the node may install now: the update target, or else the
+    /// running release if the channel still lists it and has not recalled it.
     #[must_use]
     pub fn wanted<'l>(&self, listing: &'l Listing, node: &Node) -> Option<&'l Offer> {
         let version = self.target.map(|offer| &offer.version).or(node.current.as_ref())?;
         listing.offer(version).filter(|offer| offer.recalled.is_none())
     }
 
-    /// When the answer may become another by itself.
+    /// Returns the next time at which a rollout reaches this node, which may change the choice.
     #[must_use]
     pub fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
         let turns = self.held.iter().filter_map(|held| match held.why {
@@ -301,7 +305,7 @@ mod tests {
         Timestamp::from_second(1_800_000_000).unwrap()
     }
 
-    /// The version that is taken, and the sentences.
+    /// Returns the chosen version and the messages about held releases.
     fn decide(listing: &Listing, node: &Node) -> (Option<String>, Vec<String>) {
         let choice = choose(listing, node, now());
         let target = choice.target.map(|offer| offer.version.to_string());
@@ -336,7 +340,7 @@ mod tests {
         assert_eq!(walk, ["1.1.0", "1.3.0", "1.4.0"]);
         let (_, held) = decide(&listing, &node(Some("1.2.0")));
         assert_eq!(held, ["1.4.0 is held by barrier 1.3.0: new format"]);
-        // One that was recalled holds nobody.
+        // A recalled barrier release no longer holds back later releases.
         listing.offer_mut(&version("1.1.0")).unwrap().recalled = Some("broken".to_owned());
         assert_eq!(decide(&listing, &node(None)).0, taken("1.3.0"));
         assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, taken("1.3.0"));
@@ -351,20 +355,19 @@ mod tests {
             (|o, _| o.recalled = Some("boots no more".into()), "2.0.0 was recalled: boots no more"),
             (
                 |o, n| n.denied = [o.version.clone()].into(),
-                "2.0.0 failed on this node (`rebootctl allow 2.0.0` lets it be tried again)",
+                "2.0.0 failed on this node (run `rebootctl allow 2.0.0` to try it again)",
             ),
             (|_, n| n.within = Some("<2".parse().unwrap()), "2.0.0 is not within <2"),
             (
                 |_, n| n.paced = Some(Paced { by: "a server".into(), ..Paced::default() }),
-                "2.0.0 is not what a server lets this node have now",
+                "2.0.0 is not currently allowed for this node by a server",
             ),
-            (|o, _| o.from = Some(">=1.5".parse().unwrap()), "2.0.0 is an update from >=1.5 only"),
+            (|o, _| o.from = Some(">=1.5".parse().unwrap()), "2.0.0 can only be installed as an update from >=1.5"),
             (|o, _| o.min_agent = Some(version("1.3.0")), "2.0.0 needs lockkeeper 1.3.0"),
             (|o, _| o.expires = Some(now()), "2.0.0 expired at 2027-01-15T08:00:00Z"),
             (
                 |o, _| o.rollout = Rollout::Share(0.0),
-                "2.0.0 is offered to 0 %, this node is at 51.4 %, \
-                 and the rollout does not go on by itself",
+                "2.0.0 is offered to 0 %, this node is at 51.4 %, and the rollout does not advance automatically",
             ),
             (
                 |o, _| {
@@ -395,7 +398,7 @@ mod tests {
         assert_eq!(wanted(&listing, Some("0.9.0")), taken("1.0.0"));
         listing.releases[0].recalled = Some("broken".to_owned());
         assert_eq!(wanted(&listing, Some("1.0.0")), None);
-        assert_eq!(wanted(&listing, Some("1.5.0")), None, "the channel does not have it any more");
+        assert_eq!(wanted(&listing, Some("1.5.0")), None, "the channel no longer lists the running release");
         assert_eq!(wanted(&listing, None), None);
     }
 
@@ -403,13 +406,13 @@ mod tests {
     fn nothing_but_a_withdrawal_leads_from_a_part_of_a_release_to_an_older_one() {
         let mut listing = listing(&["1.0.0", "2.0.0", "3.0.0"]);
         let part = Node { partial: Some(version("3.0.0")), ..node(Some("1.0.0")) };
-        assert_eq!(decide(&listing, &part).0, taken("3.0.0"), "the rest of it");
+        assert_eq!(decide(&listing, &part).0, taken("3.0.0"), "the partly installed release is completed");
         let denied = Node { denied: [version("3.0.0")].into(), ..part.clone() };
         assert_eq!(decide(&listing, &denied).0, None);
         listing.offer_mut(&version("3.0.0")).unwrap().rollout = Rollout::Share(0.0);
         assert_eq!(decide(&listing, &part).0, None);
         listing.offer_mut(&version("3.0.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &part).0, None, "the channel does not say to go back");
+        assert_eq!(decide(&listing, &part).0, None, "the recall names no rollback target");
     }
 
     #[test]
@@ -446,20 +449,20 @@ mod tests {
         assert_eq!(decide(&listing, &runs), (taken("1.0.0"), vec![said.clone()]));
         listing.offer_mut(&version("2.0.0")).unwrap().back = Some(Back::Stay);
         assert_eq!(decide(&listing, &runs), (None, vec![said.clone()]));
-        // So is one of which only a part is there.
+        // A partly installed recalled release is rolled back too.
         let part = Node { partial: Some(version("2.0.0")), ..node(Some("1.1.0")) };
         assert_eq!(decide(&listing, &part), (None, vec![said.clone()]));
         to(&mut listing, "1.1.0");
         assert_eq!(decide(&listing, &part), (taken("1.1.0"), vec![said.clone()]));
         assert!(choose(&listing, &part, now()).back);
-        // And so is one that was left, as long as not all of the older one is there.
+        // The rollback continues while the older release is only partly installed.
         let between = Node { partial: Some(version("1.1.0")), ..node(Some("2.0.0")) };
         assert_eq!(decide(&listing, &between), (taken("1.1.0"), vec![said.clone()]));
-        // A server that paces has no say in that.
+        // A pacing server cannot hold back the rollback.
         let nothing = Paced { by: "a server".into(), ..Paced::default() };
         let paced = Node { paced: Some(nothing), ..part.clone() };
         assert_eq!(decide(&listing, &paced), (taken("1.1.0"), vec![said.clone()]));
-        // What fixes it goes before the rollback.
+        // A newer release with a fix takes precedence over the rollback.
         listing.releases.push(Offer::new(version("2.0.1"), Rollout::EVERYBODY));
         assert_eq!(decide(&listing, &runs), (taken("2.0.1"), vec![said]));
     }

@@ -1,4 +1,4 @@
-//! What all documents of a channel have in common: JSON that is read strictly.
+//! Strict JSON parsing and the error types shared by all channel documents.
 
 use std::collections::BTreeMap;
 
@@ -8,70 +8,66 @@ use serde_json::Value;
 
 use super::{archive::InvalidArchive, rollout::InvalidShare};
 
-/// Fields that a document has and this version of lockkeeper does not know.
+/// Fields of a document that this version of lockkeeper does not know.
 pub(super) type Others = BTreeMap<String, Value>;
 
-/// Why a document is not obeyed.
+/// Why a channel document is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    /// It is no JSON of the expected shape.
-    #[error("it cannot be read: {0}")]
+    /// The document is not JSON of the expected structure.
+    #[error("cannot be parsed: {0}")]
     Shape(#[from] serde_json::Error),
-    /// It is of another format.
-    #[error("it has format {found}, and this version of lockkeeper knows format {known}")]
+    /// The document has an unsupported schema version.
+    #[error("schema version {found} is not supported; this version of lockkeeper supports {known}")]
     Schema {
-        /// What it says.
         found: u32,
-        /// What is known here.
         known: u32,
     },
-    /// It has a field that may mean anything.
-    #[error("{place} has \"{field}\", which this version of lockkeeper does not know")]
+    /// The document has an unknown field, which could be a condition that must not be ignored.
+    #[error("{place} has the field \"{field}\", which this version of lockkeeper does not know")]
     Unknown {
-        /// The part of the document.
+        /// The part of the document that contains the unknown field: `release 2026.9.0`.
         place: String,
-        /// The name.
         field: String,
     },
-    /// A value that does not make sense.
     #[error(transparent)]
     Value(#[from] InvalidValue),
 }
 
-/// A value in a listing, a release, a graph or an index that does not make sense.
+/// An invalid value in a listing, a release, an update graph or a chunk index.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidValue {
-    #[error("it is the listing of {found:?}, not of {expected:?}")]
+    #[error("the listing is for channel {found:?}, not {expected:?}")]
     OtherChannel { found: String, expected: String },
     #[error("the rollout of {release}: {source}")]
     Rollout { release: Version, source: InvalidShare },
-    #[error("release {0} is there twice")]
+    #[error("release {0} is listed twice")]
     DuplicateRelease(Version),
-    #[error("it says that it is {found}, not {expected}")]
+    #[error("the document describes release {found}, not {expected}")]
     OtherRelease { found: Version, expected: Version },
-    #[error("it has two sets for {system}")]
+    #[error("the release has two sets for {system}")]
     DuplicateSet { system: String },
-    #[error("it has more images than {limit}")]
+    #[error("the release has more than {limit} container images")]
     TooManyImages { limit: usize },
-    #[error("the image {0} is there twice")]
+    #[error("the image {0} is listed twice")]
     DuplicateImage(String),
     #[error("the set for {system} has more than {limit} packages")]
     TooManyPackages { system: String, limit: usize },
-    #[error("{system} has more archives than {limit}")]
+    #[error("the set for {system} has more than {limit} archives")]
     TooManyArchives { system: String, limit: usize },
-    #[error("{package} is there twice for {system}")]
+    #[error("{package} is listed twice for {system}")]
     DuplicatePackage { package: String, system: String },
-    #[error("{text:?} is no {field} of a package")]
+    #[error("{text:?} is not a valid package {field}")]
     PackageField { field: &'static str, text: String },
     #[error(transparent)]
     Archive(#[from] InvalidArchive),
     #[error(transparent)]
     Image(#[from] InvalidImage),
-    #[error("it has more than {limit} releases or ways")]
+    #[error("the graph has more than {limit} releases or edges")]
     GraphTooLarge { limit: usize },
-    #[error("it leads from {from} to {to}, and has {releases} releases")]
+    #[error("the graph has an edge from {from} to {to}, but only {releases} releases")]
     EdgeOutsideGraph { from: usize, to: usize, releases: usize },
-    #[error("it has a release twice")]
+    #[error("the graph lists a release twice")]
     DuplicateNode,
     #[error("the index {0}")]
     Index(#[from] InvalidIndex),
@@ -80,56 +76,56 @@ pub enum InvalidValue {
 /// Why a release cannot contain a system image.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidImage {
-    /// The digest is malformed.
-    #[error("{0:?} is no SHA-256 of an image")]
+    #[error("{0:?} is not a valid SHA-256 digest of an image")]
     Digest(String),
-    /// The version is too long or has special characters.
-    #[error("{0:?} is no version of an image")]
+    /// The image's version is too long or contains special characters.
+    #[error("{0:?} is not a valid image version")]
     Version(String),
-    /// The image is empty or too large.
-    #[error("an image of {size} bytes is empty, or larger than {limit}")]
+    #[error("the image has {size} bytes; it must not be empty or larger than {limit} bytes")]
     Size {
-        /// Its size in bytes.
+        /// The image's size in bytes.
         size: u64,
-        /// The largest size allowed.
+        /// The maximum image size in bytes.
         limit: u64,
     },
 }
 
-/// Why an index cannot be read or built. The caller puts the subject before the message: `the index`.
+/// Why a chunk index cannot be parsed or built. The messages have no subject: the caller prefixes
+/// one, such as `the index`.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidIndex {
     #[error("is too short")]
     Truncated,
-    #[error("is of another format")]
+    #[error("has an unknown format")]
     Format,
-    #[error("has too many pieces, or none")]
+    #[error("has too many chunks, or none")]
     PieceCount,
-    #[error("has another length than it says")]
+    #[error("does not have the length that its header implies")]
     Length,
-    #[error("has a piece that is too long, or empty")]
+    #[error("has a chunk that is too long or empty")]
     PieceLength,
-    #[error("has its pieces in another order than the image")]
+    #[error("lists its chunks in a different order than the image")]
     Order,
-    #[error("has more than {limit} places")]
+    #[error("has more than {limit} chunk positions")]
     TooManyPlaces { limit: usize },
-    #[error("has a piece that is not in the image")]
+    #[error("has a chunk that is not in the image")]
     UnusedPiece,
-    #[error("has a piece twice")]
+    #[error("lists a chunk twice")]
     DuplicatePiece,
 }
 
-/// Reads a document without looking at what it says.
+/// Deserializes a JSON document without validating its values.
 pub(super) fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, DocumentError> {
     Ok(serde_json::from_slice(text)?)
 }
 
-/// Refuses another format.
+/// Rejects a document whose schema version is not the supported one.
 pub(super) fn schema(found: u32, known: u32) -> Result<(), DocumentError> {
     if found == known { Ok(()) } else { Err(DocumentError::Schema { found, known }) }
 }
 
-/// Refuses what is not known: it may be a condition. Names that begin with `x-` never are.
+/// Rejects unknown fields, because they could be conditions. Fields that start with `x-` are
+/// comments and are ignored.
 pub(super) fn known(place: &str, others: &Others) -> Result<(), DocumentError> {
     match others.keys().find(|name| !name.starts_with("x-")) {
         None => Ok(()),

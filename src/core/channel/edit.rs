@@ -1,4 +1,5 @@
-//! What an admin does to a channel's listing.
+//! The edits that an administrator makes to a channel's listing with `rebootctl channel`: adding,
+//! promoting and recalling releases, and controlling their rollouts.
 
 use std::time::Duration;
 
@@ -10,74 +11,57 @@ use super::{
     rollout::{InvalidShare, Rollout},
 };
 
-/// How a release is to spread.
+/// The start and duration of a gradual rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// When it begins.
     pub start: Timestamp,
-    /// How long until everybody may have it; zero: at once.
+    /// How long the rollout takes to reach all nodes. Zero offers the release to all at once.
     pub over: Duration,
 }
 
 impl Pace {
-    /// From nobody, or from `share`, to everybody.
+    /// Returns a rollout that grows from the fraction `share` to all nodes on this schedule.
     #[must_use]
     pub fn rollout(self, share: f64) -> Rollout {
         Rollout::Ramp { start: self.start, seconds: self.over.as_secs(), from: share }
     }
 }
 
-/// What cannot be done, and why.
+/// Why an edit of a channel's listing is refused.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum EditError {
-    /// The channel does not have the release.
     #[error("{channel} has no release {version}")]
     NotThere {
-        /// The channel.
         channel: String,
-        /// The release.
         version: Version,
     },
-    /// The channel has it already.
-    #[error("{channel} has release {version} already")]
+    #[error("{channel} already has release {version}")]
     There {
-        /// The channel.
         channel: String,
-        /// The release.
         version: Version,
     },
-    /// It was withdrawn.
     #[error("release {version} was recalled: {why}")]
     Recalled {
-        /// The release.
         version: Version,
-        /// Why it was.
         why: String,
     },
-    /// The rollout is paused already.
-    #[error("the rollout of {0} stands still")]
+    #[error("the rollout of {0} is already paused")]
     Paused(Version),
-    /// The rollout has reached every node.
-    #[error("{0} is offered to everybody")]
+    #[error("{0} is already offered to all nodes")]
     Complete(Version),
-    /// A recall must lead to an older release.
+    /// The rollback target of a recall must be older than the recalled release.
     #[error("{back_to} is not older than {version}")]
     NotOlder {
-        /// The recalled release.
         version: Version,
-        /// The release that nodes were to return to.
+        /// The requested rollback target.
         back_to: Version,
     },
-    /// The share is out of range.
     #[error(transparent)]
     Share(#[from] InvalidShare),
 }
 
 impl Listing {
-    /// Puts a release in.
-    ///
-    /// # Errors
-    /// When it is there already.
+    /// Adds a release to the listing. Fails if its version is already listed.
     pub fn add(&mut self, offer: Offer) -> Result<(), EditError> {
         if self.offer(&offer.version).is_some() {
             let (channel, version) = (self.channel.clone(), offer.version);
@@ -88,10 +72,11 @@ impl Listing {
         Ok(())
     }
 
-    /// Puts a release of another channel in, on the same conditions, at a pace of its own.
+    /// Copies a release from the channel `from`, with the same conditions but a new rollout.
     ///
     /// # Errors
-    /// When the other one does not have it or has recalled it, or this one has it.
+    /// Fails if `from` does not list the release or has recalled it, or if this channel already
+    /// lists it.
     pub fn promote(
         &mut self,
         from: &Self,
@@ -102,15 +87,15 @@ impl Listing {
         not_recalled(offer)?;
         let mut promoted = offer.clone();
         promoted.rollout = rollout;
-        // That was for a recall there.
+        // The `downgrade` flag belongs to a recall in the source channel.
         promoted.downgrade = false;
         self.add(promoted)
     }
 
-    /// Stops a rollout where it is; answers with the share that has it on offer.
+    /// Pauses a rollout and returns the fraction of nodes that it has reached.
     ///
     /// # Errors
-    /// When the release is not there, or does not spread.
+    /// Fails if the release is not listed or its rollout is already paused.
     pub fn pause(&mut self, version: &Version, now: Timestamp) -> Result<f64, EditError> {
         let offer = self.offered(version)?;
         if matches!(offer.rollout, Rollout::Share(_)) {
@@ -120,10 +105,10 @@ impl Listing {
         Ok(offer.rollout.share(now))
     }
 
-    /// Lets a rollout go on from the share that it has reached.
+    /// Resumes a rollout from the fraction of nodes that it has reached, and returns that fraction.
     ///
     /// # Errors
-    /// When the release is not there or was recalled, or everybody has it on offer.
+    /// Fails if the release is not listed, was recalled or is already offered to all nodes.
     pub fn resume(&mut self, version: &Version, pace: Pace) -> Result<f64, EditError> {
         let offer = self.offered(version)?;
         not_recalled(offer)?;
@@ -135,10 +120,10 @@ impl Listing {
         Ok(share)
     }
 
-    /// Offers a release to this share, and to no more by itself.
+    /// Offers a release to a fixed fraction of the nodes.
     ///
     /// # Errors
-    /// When the release is not there or was recalled, or it is no share.
+    /// Fails if the release is not listed or was recalled, or if `share` is not between 0 and 1.
     pub fn set_share(&mut self, version: &Version, share: f64) -> Result<(), EditError> {
         let offer = self.offered(version)?;
         not_recalled(offer)?;
@@ -148,11 +133,11 @@ impl Listing {
         Ok(())
     }
 
-    /// Withdraws a release. `back_to`: where nodes that run it go; without it they stay, or go where an earlier
-    /// recall of this release has said.
+    /// Withdraws a release. Nodes that run it roll back to `back_to`. Without `back_to` they stay,
+    /// unless an earlier recall of the same release named a rollback target.
     ///
     /// # Errors
-    /// When one of the two is not there, or the second is not older and good.
+    /// Fails if either release is not listed, or if `back_to` is not older or was itself recalled.
     pub fn recall(
         &mut self,
         version: &Version,
@@ -183,10 +168,8 @@ impl Listing {
         Ok(())
     }
 
-    /// Lets nodes pass a release, if each had to run it before it got a later one.
-    ///
-    /// # Errors
-    /// When it is not there.
+    /// Removes a release's barrier, so that nodes may skip the release. Fails if the release is not
+    /// listed.
     pub fn lift_barrier(&mut self, version: &Version) -> Result<(), EditError> {
         self.offered(version)?.barrier = None;
         Ok(())
@@ -246,7 +229,7 @@ mod tests {
         assert_eq!(promoted.barrier.as_deref(), Some("new format"));
         assert_eq!(promoted.rollout, Rollout::Ramp { start: start(), seconds: 86_400, from: 0.0 });
         let again = beta.promote(&alpha, &version(1), Rollout::EVERYBODY);
-        assert_eq!(said(again), "beta has release 1.1.0 already");
+        assert_eq!(said(again), "beta already has release 1.1.0");
         let missing = beta.promote(&alpha, &version(7), Rollout::EVERYBODY);
         assert_eq!(said(missing), "alpha has no release 1.7.0");
         alpha.recall(&version(0), "broken", None, start()).unwrap();
@@ -262,15 +245,15 @@ mod tests {
         let share = listing.pause(&version(0), start() + 4 * HOUR).unwrap();
         assert!((share - 0.4).abs() < 1e-9);
         let twice = listing.pause(&version(0), start() + 5 * HOUR);
-        assert_eq!(said(twice), "the rollout of 1.0.0 stands still");
+        assert_eq!(said(twice), "the rollout of 1.0.0 is already paused");
         let pace = Pace { start: start() + 8 * HOUR, over: 6 * HOUR };
         listing.resume(&version(0), pace).unwrap();
         let rollout = &listing.offer(&version(0)).unwrap().rollout;
         assert!((rollout.share(start() + 8 * HOUR) - 0.4).abs() < 1e-9);
         assert!((rollout.share(start() + 11 * HOUR) - 0.7).abs() < 1e-9);
         listing.set_share(&version(0), 1.0).unwrap();
-        assert_eq!(said(listing.resume(&version(0), pace)), "1.0.0 is offered to everybody");
-        assert!(said(listing.set_share(&version(0), 40.0)).starts_with("40 is no share"));
+        assert_eq!(said(listing.resume(&version(0), pace)), "1.0.0 is already offered to all nodes");
+        assert!(said(listing.set_share(&version(0), 40.0)).starts_with("40 is not a valid share"));
     }
 
     #[test]
@@ -284,9 +267,9 @@ mod tests {
             to.map(|to| to.version.minor)
         };
         assert_eq!(back(&listing, 2), Some(1));
-        assert!(listing.offer(&version(1)).unwrap().downgrade, "for agents of 0.1");
+        assert!(listing.offer(&version(1)).unwrap().downgrade, "version 0.1 agents need the flag");
         listing.recall(&version(2), "very broken", None, start()).unwrap();
-        assert_eq!(back(&listing, 2), Some(1), "another reason, the same way");
+        assert_eq!(back(&listing, 2), Some(1), "a new reason keeps the rollback target");
         listing.recall(&version(2), "broken", None, start()).unwrap();
         assert_eq!(listing.offer(&version(2)).unwrap().recalled.as_deref(), Some("broken"));
         let resumed = listing.set_share(&version(2), 1.0);
@@ -306,8 +289,8 @@ mod tests {
         }
         stable.recall(&version(3), "a wrong banner", None, start()).unwrap();
         assert_eq!(stable.way_back(stable.offer(&version(3)).unwrap()), None);
-        assert!(stable.releases.iter().all(|offer| !offer.downgrade), "nor do agents of 0.1");
-        // A mark is of the channel that it was set in.
+        assert!(stable.releases.iter().all(|offer| !offer.downgrade), "version 0.1 agents must not roll back either");
+        // The `downgrade` flag is not copied when a release is promoted to another channel.
         let mut alpha = listing(&[0, 1]);
         alpha.recall(&version(1), "eats disks", Some(&version(0)), start()).unwrap();
         let mut beta = Listing::new("beta");
@@ -325,6 +308,6 @@ mod tests {
         assert_eq!(listing.offer(&version(0)).unwrap().holds(), None);
         assert_eq!(said(listing.lift_barrier(&version(9))), "alpha has no release 1.9.0");
         listing.recall(&version(1), "broken", None, start()).unwrap();
-        assert_eq!(listing.offer(&version(1)).unwrap().barrier, None, "agents of 0.1 see none");
+        assert_eq!(listing.offer(&version(1)).unwrap().barrier, None, "version 0.1 agents see no barrier");
     }
 }

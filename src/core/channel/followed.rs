@@ -1,4 +1,5 @@
-//! What a node that follows a channel has of it: what it remembers, and what people are shown.
+//! The state of a node that follows a channel: its persistent record of releases, and the report
+//! shown to administrators.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,75 +19,73 @@ use crate::{
     packages::plan::PlanId,
 };
 
-/// Format of [`Memory`].
+/// The schema version of [`NodeReleaseState`].
 pub const SCHEMA: u32 = 1;
 
-/// What a node remembers of releases. Durable.
+/// A node's persistent record of which channel releases are installed, allowed and denied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// [`SCHEMA`].
+    /// The format version, always [`SCHEMA`].
     pub schema: u32,
-    /// The release that it runs: all of its packages that the node has were seen to be installed.
+    /// The running release: every package of the release that the node uses was found installed.
     pub current: Option<Version>,
     /// The release that ran before `current`, for a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Version>,
-    /// A release of which something was installed since, and not all.
+    /// A release that has been partly installed since `current`.
     #[serde(default)]
     pub partial: Option<Version>,
-    /// Releases that failed here, and were rolled back.
+    /// Releases that failed on this node and were rolled back.
     pub denied: BTreeSet<Version>,
-    /// The plans of those that failed.
+    /// The ids of the failed plans of each denied release.
     #[serde(default)]
     pub failed: BTreeMap<Version, BTreeSet<PlanId>>,
-    /// The release whose packages may be installed, by the last look at the channel.
+    /// The release whose packages may be installed, according to the last channel check.
     #[serde(default)]
     pub allowed: Option<Version>,
-    /// The images that it names, with their digests, if it says something of images.
+    /// The container image digests that the allowed release pins, by image name. `None` if the
+    /// release has no list of images.
     #[serde(default)]
     pub images: Option<BTreeMap<String, String>>,
-    /// The latest time at which the channel was looked at, and believed.
+    /// The latest time at which the channel was verified. Used to detect a clock that was set back.
     #[serde(default)]
-    pub latest: Option<Timestamp>,
+    #[serde(rename = "latest")] pub latest: Option<Timestamp>,
 }
 
-/// Why a plan that was made from a release must not be begun.
+/// Why a plan that was made from a channel release must not be started.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseObstacle {
-    /// The release failed here.
-    #[error("release {0} failed on this node (`rebootctl allow {0}` lets it be tried again)")]
+    #[error("release {0} failed on this node (run `rebootctl allow {0}` to try it again)")]
     Denied(Version),
     /// The last check of the channel did not allow the release.
-    #[error("release {0} is not on offer here any more: check again")]
+    #[error("release {0} is no longer offered to this node: run `rebootctl check`")]
     NotOffered(Version),
-    /// The channel was verified at this time, which is now in the future.
-    #[error("this machine's clock has gone back: it has been {0} already")]
+    /// The channel was last verified at the given time, which is now in the future.
+    #[error("this machine's clock went backwards: the channel was last verified at {0}")]
     ClockWentBack(Timestamp),
     /// The channel's signatures have expired.
-    #[error("the channel that release {version} is of has expired at {until}: check again")]
+    #[error("the channel metadata for release {version} expired at {until}: run `rebootctl check`")]
     Expired {
-        /// The plan's release.
         version: Version,
-        /// When they expired.
         until: Timestamp,
     },
 }
 
-/// How far a plan had got when it was rolled back.
+/// Whether a plan was rolled back before or after its update was confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolledBack {
-    /// Its cycle was still running.
+    /// The plan's update cycle was still running.
     BeforeConfirmation,
-    /// Its release counted as running here.
+    /// The plan's release was already recorded as running on this node.
     AfterConfirmation,
 }
 
-/// So far a clock may be put back without that being held against it.
+/// How far the clock may step back before plans are refused.
 const DRIFT: Duration = Duration::from_secs(60);
 
 impl Memory {
-    /// Something of a release was installed, or there was nothing to install of it; `complete`: all of
-    /// it is there. What failed here is not remembered as anything else. Whether that is news.
+    /// Records that a release is installed, completely or in part, even if it needed no package
+    /// changes. A denied release is never recorded. Returns whether the state changed.
     pub fn runs(&mut self, version: &Version, complete: bool) -> bool {
         if self.denied.contains(version) {
             return false;
@@ -103,7 +102,8 @@ impl Memory {
         before != (self.current.clone(), self.partial.clone())
     }
 
-    /// What the last look at the channel allows, with the images of that. Whether that is news.
+    /// Records the release that the last channel check allows, and its container image pins.
+    /// Returns whether the state changed.
     pub fn note(&mut self, allowed: Option<Version>, images: Option<&[Pin]>) -> bool {
         let before = self.clone();
         let pinned = |pin: &Pin| (pin.name.clone(), pin.digest.clone());
@@ -112,15 +112,16 @@ impl Memory {
         *self != before
     }
 
-    /// The channel was believed at this time; `until`: its signatures last so long. Whether that is news.
+    /// Records that the channel was verified at `now`, with signatures valid until `until`. Returns
+    /// whether the state changed.
     pub fn believed(&mut self, now: Timestamp, until: Timestamp) -> bool {
-        // A later time than they last cannot have been right: nothing was believed then.
+        // A stored time after the signatures' expiry must have come from a wrong clock, so drop it.
         let before = self.latest.filter(|latest| *latest < until);
         let latest = before.max(Some(now));
         std::mem::replace(&mut self.latest, latest) != latest
     }
 
-    /// What names of images may come to stand for on this node, which follows a channel.
+    /// Returns which container images this node may update to under its channel.
     #[must_use]
     pub fn images(&self) -> Images {
         match &self.images {
@@ -130,7 +131,8 @@ impl Memory {
         }
     }
 
-    /// Why a plan that was made from a release must not be begun now.
+    /// Returns why a plan that was made from a channel release must not be started now, if there is
+    /// a reason.
     #[must_use]
     pub fn against(&self, source: &Source, now: Timestamp) -> Option<ReleaseObstacle> {
         let Source { version, until, .. } = source;
@@ -140,7 +142,7 @@ impl Memory {
         if self.allowed.as_ref() != Some(version) {
             return Some(ReleaseObstacle::NotOffered(version.clone()));
         }
-        // By a clock that was put back, nothing would ever expire.
+        // If the clock were set back unnoticed, signatures would never expire.
         if let Some(latest) = self.latest.filter(|latest| now + DRIFT < *latest) {
             return Some(ReleaseObstacle::ClockWentBack(latest));
         }
@@ -148,8 +150,9 @@ impl Memory {
             .then(|| ReleaseObstacle::Expired { version: version.clone(), until: *until })
     }
 
-    /// A plan of a release is rolled back: neither is tried again. If the plan had been confirmed, its release
-    /// no longer runs here. Whether that is news.
+    /// Records the rollback of a release's plan, so that neither the release nor the plan is tried
+    /// again. If the plan had been confirmed, the release no longer counts as running. Returns
+    /// whether the state changed.
     pub fn deny(&mut self, version: Version, plan: PlanId, when: RolledBack) -> bool {
         if when == RolledBack::AfterConfirmation {
             self.partial.take_if(|partial| *partial == version);
@@ -161,13 +164,13 @@ impl Memory {
         self.denied.insert(version) || plan
     }
 
-    /// A release may be tried again. Whether it was denied.
+    /// Allows a denied release to be tried again. Returns whether it was denied.
     pub fn allow(&mut self, version: &Version) -> bool {
         self.failed.remove(version);
         self.denied.remove(version)
     }
 
-    /// The releases that are denied, each with the plans that failed.
+    /// Returns the denied releases, each with the ids of its failed plans.
     #[must_use]
     pub fn denials(&self) -> BTreeMap<Version, BTreeSet<PlanId>> {
         let failed = |version: &Version| self.failed.get(version).cloned().unwrap_or_default();
@@ -191,49 +194,49 @@ impl Default for Memory {
     }
 }
 
-/// The release that a plan was made from. Durable.
+/// The channel release that a plan was made from. Stored on disk with the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Which one.
     pub version: Version,
-    /// Until when the channel may be believed: afterwards the plan is not begun.
+    /// When the channel's signatures expire. The plan is not started after that.
     pub until: Timestamp,
-    /// With the plan all of it is installed.
+    /// Whether installing the plan completes the release.
     pub complete: bool,
 }
 
-/// What a look at the channel has found, for people.
+/// The result of a channel check, as shown to administrators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The channel's name; empty where none is followed.
+    /// The channel's name. Empty if the node follows no channel.
     pub channel: String,
-    /// The release that runs here.
+    /// The release that runs on this node.
     pub current: Option<Version>,
-    /// The release of which only a part does.
+    /// A release that is only partly installed on this node.
     pub partial: Option<Version>,
     /// The release to update to.
     pub target: Option<Version>,
-    /// What it is about.
+    /// The target release's notes.
     pub notes: String,
-    /// How urgent it is.
+    /// The target release's urgency.
     pub urgency: Urgency,
-    /// Why not another, one sentence each.
+    /// One message for each release that is held back, with the reason.
     pub held: Vec<String>,
-    /// What the target has that cannot be had, one sentence each.
-    pub lacks: Vec<String>,
-    /// Why the channel could not be seen, or is not believed.
+    /// One message for each package of the target release that cannot be installed.
+    #[serde(rename = "lacks")] pub lacks: Vec<String>,
+    /// Why the channel could not be fetched or verified.
     pub problem: Option<String>,
-    /// When the answer may become another by itself.
-    pub again: Option<Timestamp>,
-    /// How many seconds to wait until the next look, if the channel says so.
+    /// When a rollout next reaches this node, which may change the chosen release.
+    #[serde(rename = "again")] pub again: Option<Timestamp>,
+    /// Seconds until the next channel check, if the channel or its pacing server sets an interval.
     pub wait: Option<u64>,
 }
 
-/// So many of what is lacking are named.
+/// The maximum number of unavailable packages that a verdict names.
 const NAMED: usize = 5;
 
 impl Report {
-    /// What an admin should know.
+    /// Returns the verdicts about the node's release, held releases, unavailable packages and
+    /// channel errors.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
         let channel = &self.channel;
@@ -263,7 +266,7 @@ impl Report {
             let more = self.lacks.len().saturating_sub(NAMED);
             let named = self.lacks.iter().take(NAMED).map(String::as_str).collect::<Vec<_>>();
             let more = if more > 0 { format!("; and {more} more") } else { String::new() };
-            format!("not all of it can be had: {}{more}", named.join("; "))
+            format!("some packages of the release cannot be installed: {}{more}", named.join("; "))
         });
         let problem = self.problem.as_ref().map(|why| format!("{channel}: {why}"));
         [
@@ -291,9 +294,9 @@ mod tests {
         assert_eq!((&memory.current, &memory.partial), (&Some(one.clone()), &Some(two.clone())));
         assert!(memory.runs(&two, true));
         assert_eq!((&memory.current, &memory.partial), (&Some(two.clone()), &None));
-        assert!(!memory.runs(&two, false), "a package more of the one that runs");
+        assert!(!memory.runs(&two, false), "another package of the running release changes nothing");
         memory.denied.insert(one.clone());
-        assert!(!memory.runs(&one, true), "it was rolled back");
+        assert!(!memory.runs(&one, true), "a denied release is not recorded");
     }
 
     #[test]
@@ -322,7 +325,7 @@ mod tests {
         assert_eq!(memory.denials(), [(version.clone(), [plan].into())].into());
         assert!(memory.allow(&version) && !memory.allow(&version) && memory == Memory::default());
         memory.denied.insert(version.clone());
-        assert_eq!(memory.denials(), [(version, BTreeSet::new())].into(), "by an older version");
+        assert_eq!(memory.denials(), [(version, BTreeSet::new())].into(), "older versions stored no failed plans");
     }
 
     #[test]
@@ -331,30 +334,30 @@ mod tests {
         let (one, two) = (Version::new(1, 0, 0), Version::new(2, 0, 0));
         let source = Source { version: one.clone(), until: at(10_000), complete: true };
         let mut memory = Memory::default();
-        assert!(memory.against(&source, at(0)).unwrap().to_string().contains("not on offer"));
+        assert!(memory.against(&source, at(0)).unwrap().to_string().contains("no longer offered"));
         assert!(memory.note(Some(one.clone()), None) && !memory.note(Some(one), None));
         let until = at(10_000);
         assert!(memory.believed(at(5000), until) && !memory.believed(at(5000), until));
         assert_eq!(memory.against(&source, at(5000)), None);
-        assert_eq!(memory.against(&source, at(4970)), None, "a clock is set right now and then");
-        let back = "this machine's clock has gone back: it has been 1970-01-01T01:23:20Z already";
+        assert_eq!(memory.against(&source, at(4970)), None, "small clock corrections are tolerated");
+        let back = "this machine's clock went backwards: the channel was last verified at 1970-01-01T01:23:20Z";
         assert_eq!(memory.against(&source, at(4000)).unwrap().to_string(), back);
         assert!(!memory.believed(at(4000), until), "the latest time is kept");
         assert!(
-            memory.against(&source, at(10_000)).unwrap().to_string().contains("has expired at")
+            memory.against(&source, at(10_000)).unwrap().to_string().contains("expired at")
         );
         memory.latest = Some(at(70_000));
         assert!(memory.against(&source, at(5000)).is_some());
-        assert!(memory.believed(at(5000), until), "a clock that was wrong is forgotten");
+        assert!(memory.believed(at(5000), until), "a time from a wrong clock is dropped");
         assert_eq!(memory.against(&source, at(5000)), None);
         assert!(memory.note(Some(two), None));
-        assert!(memory.against(&source, at(5000)).unwrap().to_string().contains("not on offer"));
+        assert!(memory.against(&source, at(5000)).unwrap().to_string().contains("no longer offered"));
     }
 
     #[test]
     fn images_are_those_of_the_release_that_is_allowed() {
         let mut memory = Memory::default();
-        assert_eq!(memory.images(), Images::Only(BTreeMap::new()), "no look yet");
+        assert_eq!(memory.images(), Images::Only(BTreeMap::new()), "the channel was not checked yet");
         let one = Some(Version::new(1, 0, 0));
         assert!(memory.note(one.clone(), None));
         assert_eq!(memory.images(), Images::ByTag);
@@ -363,7 +366,7 @@ mod tests {
         assert!(!memory.note(one, Some(std::slice::from_ref(&pin))));
         assert!(memory.images().allow("web:1", Some(&pin.digest)));
         assert!(memory.note(None, None));
-        assert_eq!(memory.images(), Images::Only(BTreeMap::new()), "it was recalled");
+        assert_eq!(memory.images(), Images::Only(BTreeMap::new()), "the release was recalled");
     }
 
     #[test]
@@ -386,7 +389,7 @@ mod tests {
             ("release-held", "2.0.0 is not within <2"),
             (
                 "release-incomplete",
-                "not all of it can be had: p1 1; p2 1; p3 1; p4 1; p5 1; and 2 more",
+                "some packages of the release cannot be installed: p1 1; p2 1; p3 1; p4 1; p5 1; and 2 more",
             ),
             ("channel-problem", "stable: timestamp: it cannot be fetched"),
         ];

@@ -1,4 +1,5 @@
-//! What a server says a node may be updated to next: the graph of the Cincinnati protocol
+//! Parses the update graph of the Cincinnati protocol, which tells a node which releases it may
+//! update to next
 //! (<https://github.com/openshift/cincinnati/blob/master/docs/design/cincinnati.md>).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +10,11 @@ use serde_json::Value;
 
 use super::document::{DocumentError, InvalidValue};
 
-/// A graph is not read beyond this many releases, or ways between them.
+/// The maximum number of releases, and of edges, in an update graph.
 const MOST: usize = 100_000;
 
-/// Releases, and which leads to which. Whatever else a server says of them is left out, also ways that it
-/// makes depend on something (`conditionalEdges`).
+/// Releases and the update edges between them. The rest of the server's response is ignored,
+/// including `conditionalEdges`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Graph {
     nodes: Vec<Release>,
@@ -28,10 +29,7 @@ struct Release {
 }
 
 impl Graph {
-    /// Reads what a server has answered.
-    ///
-    /// # Errors
-    /// When it is no graph.
+    /// Parses and validates the response of a Cincinnati server.
     pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
         let graph: Self = serde_json::from_slice(text)?;
         let Self { nodes, edges } = &graph;
@@ -50,8 +48,8 @@ impl Graph {
         Ok(graph)
     }
 
-    /// The releases that one leads to; where none runs yet, those that are a good beginning. What is no version of
-    /// ours leads nowhere.
+    /// Returns the releases that `current` has an edge to, or the entry points if the node runs no
+    /// release yet. Versions that are not semantic versions are ignored.
     #[must_use]
     pub fn next(&self, current: Option<&Version>) -> BTreeSet<Version> {
         let Some(current) = current else { return self.beginnings() };
@@ -60,8 +58,9 @@ impl Graph {
         ways.filter_map(|(_, to)| self.version(*to)).collect()
     }
 
-    /// Where a machine may begin. Not with a release that no way leads to or from: it is held back, unless it is the
-    /// oldest, to which none can lead. Nor with one from which no way leads on, though there are newer ones.
+    /// Returns the releases that a node without a release may start with. A release without any
+    /// edge is held back, unless it is the oldest, which no edge can lead to. Dead ends are
+    /// excluded, and so is a release without an outgoing edge if a newer release is offered.
     fn beginnings(&self) -> BTreeSet<Version> {
         let versions: Vec<_> = (0..self.nodes.len()).map(|at| self.version(at)).collect();
         let is_way = |(from, to): &&(usize, usize)| {
@@ -88,7 +87,8 @@ impl Graph {
 }
 
 impl Release {
-    /// Fedora's server says it of a release; the way to it may be there all the same.
+    /// Returns whether Fedora's server marks the release as a dead end. Edges may still lead to
+    /// such a release.
     fn is_dead_end(&self) -> bool {
         self.metadata["org.fedoraproject.coreos.updates.deadend"] == "true"
     }
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(next(Some("1.0.0")), ["1.1.0"]);
         assert_eq!(next(Some("1.1.0")), ["2.0.0"]);
         assert_eq!(next(Some("2.0.0")), Vec::<String>::new());
-        assert_eq!(next(Some("3.0.0")), Vec::<String>::new(), "it does not know that one");
+        assert_eq!(next(Some("3.0.0")), Vec::<String>::new(), "the graph does not have this release");
         assert_eq!(next(None), ["1.0.0", "1.1.0", "2.0.0"]);
     }
 
@@ -152,11 +152,11 @@ mod tests {
     #[test]
     fn what_is_no_graph_is_refused() {
         for (text, why) in [
-            ("[]", "cannot be read"),
-            (r#"{"nodes": [], "edges": [[0, 1]]}"#, "leads from 0 to 1, and has 0 releases"),
-            (r#"{"nodes": [{"version": "1.0.0"}], "edges": [[0, -1]]}"#, "cannot be read"),
+            ("[]", "cannot be parsed"),
+            (r#"{"nodes": [], "edges": [[0, 1]]}"#, "from 0 to 1, but only 0 releases"),
+            (r#"{"nodes": [{"version": "1.0.0"}], "edges": [[0, -1]]}"#, "cannot be parsed"),
             (r#"{"nodes": [{"version": "1"}, {"version": "1"}], "edges": []}"#, "a release twice"),
-            (r#"{"kind": "missing_params", "value": "x"}"#, "cannot be read"),
+            (r#"{"kind": "missing_params", "value": "x"}"#, "cannot be parsed"),
         ] {
             let said = Graph::parse(text.as_bytes()).unwrap_err().to_string();
             assert!(said.contains(why), "{said}");

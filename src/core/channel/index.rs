@@ -1,64 +1,68 @@
-//! The index of a system's image: which pieces it is made of, and where each lies in the data file.
+//! The chunk index of a system image: which chunks make up the image, and where each one is in the
+//! data file.
 //!
-//! A piece is told by its BLAKE3, so that whoever has it from another image need not fetch it. (Each is
-//! digested more than once on its way, and that takes a fraction of the time of SHA-256.) The document is
-//! binary, numbers are big-endian:
+//! Chunks are identified by their BLAKE3 digest, so a node need not download a chunk that it has in
+//! another image. (Each chunk is hashed several times on its way, and BLAKE3 is much faster than
+//! SHA-256.) The index is binary, with big-endian numbers:
 //!
 //! ```text
 //! LKPIECE1
-//! u32 pieces, u32 places
-//! pieces × { BLAKE3 of the piece, u32 its length, u32 its length in the data file }
-//! places × u32 the piece that comes next in the image
+//! u32 chunks, u32 placements
+//! chunks × { BLAKE3 of the chunk, u32 length, u32 compressed length }
+//! placements × u32 number of the next chunk in the image
 //! ```
 //!
-//! In the data file each piece is compressed by itself (a frame of zstd, RFC 8878), one behind the other in
-//! the order in which the image has them first: so where a piece begins follows from the lengths before it.
+//! The data file holds each chunk as a separate zstd frame (RFC 8878), in the order of first
+//! occurrence in the image. A chunk's offset is therefore the sum of the compressed lengths before
+//! it.
 
 use super::document::{DocumentError, InvalidIndex, InvalidValue};
 
-/// No piece is shorter, but for the last one of an image.
+/// The minimum chunk size in bytes. Only the last chunk of an image may be smaller.
 pub const SHORTEST: usize = 4 * 1024;
-/// What a piece has on average.
+/// The average chunk size in bytes that the chunker aims for.
 pub const AVERAGE: usize = 16 * 1024;
-/// No piece is longer.
+/// The maximum chunk size in bytes, before compression.
 pub const LONGEST: usize = 64 * 1024;
-/// The most that a piece may have in the data file: what cannot be compressed grows a little.
+/// The maximum size of a compressed chunk in bytes. Incompressible data grows slightly.
 pub(crate) const LONGEST_PACKED: usize = LONGEST + 1024;
-/// The most places of one image: with pieces of the usual length it has 16 GiB then.
+/// The maximum number of chunks in one image, counting repeats. That is 16 GiB at the average chunk
+/// size.
 pub const MOST: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"LKPIECE1";
 const HEAD: usize = MAGIC.len() + 8;
 const ROW: usize = 40;
 
-/// One piece.
+/// The index entry of one chunk of a system image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// BLAKE3 of it.
+    /// The BLAKE3 digest of the uncompressed chunk.
     pub digest: [u8; 32],
-    /// Its length in the image, in bytes.
+    /// The chunk's uncompressed length in bytes.
     pub length: u32,
-    /// Its length in the data file, in bytes.
+    /// The chunk's length in the data file, in bytes.
     pub packed: u32,
-    /// Where it begins in the data file.
+    /// The chunk's byte offset in the data file.
     pub offset: u64,
 }
 
-/// The pieces of one image. They are numbered in the order of the data file.
+/// The chunks of one system image, numbered in the order of the data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
     pieces: Vec<Piece>,
+    /// The chunk numbers in image order. A chunk may occur several times.
     places: Vec<u32>,
-    /// Numbers in the order of the digests.
+    /// The chunk numbers sorted by digest, for binary search.
     sorted: Vec<u32>,
     size: u64,
 }
 
 impl Index {
-    /// Reads one.
+    /// Parses a binary chunk index.
     ///
     /// # Errors
-    /// When it is none, is too large, or says a thing in another way than it is written.
+    /// Fails if the index is malformed, too large or not in its canonical encoding.
     pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
         Ok(Self::decode(text).map_err(InvalidValue::Index)?)
     }
@@ -88,7 +92,7 @@ impl Index {
         made.build()
     }
 
-    /// The document.
+    /// Serializes the index in its binary format.
     #[must_use]
     pub fn write(&self) -> Vec<u8> {
         let mut text = MAGIC.to_vec();
@@ -104,25 +108,25 @@ impl Index {
         text
     }
 
-    /// Length of the image in bytes.
+    /// Returns the size of the image in bytes.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Length of the data file in bytes.
+    /// Returns the size of the compressed data file in bytes.
     #[must_use]
     pub fn packed_size(&self) -> u64 {
         self.pieces.last().map_or(0, |last| last.offset + u64::from(last.packed))
     }
 
-    /// The pieces, by their numbers.
+    /// Returns the distinct chunks, indexed by chunk number.
     #[must_use]
     pub fn pieces(&self) -> &[Piece] {
         &self.pieces
     }
 
-    /// The number of the piece with this digest.
+    /// Returns the number of the chunk with the given digest.
     #[must_use]
     pub fn find(&self, digest: &[u8; 32]) -> Option<u32> {
         let key = |number: &u32| self.pieces[*number as usize].digest;
@@ -130,7 +134,8 @@ impl Index {
         Some(self.sorted[at])
     }
 
-    /// What the image is made of: the number of each piece, and where it is, from the beginning on.
+    /// Returns the layout of the image from start to end, as pairs of chunk number and byte offset
+    /// in the image.
     pub fn places(&self) -> impl Iterator<Item = (u32, u64)> {
         let mut at = 0;
         self.places.iter().map(move |number| {
@@ -141,22 +146,20 @@ impl Index {
     }
 }
 
-/// Makes an index, piece by piece.
+/// Builds a [`ChunkIndex`] chunk by chunk.
 #[derive(Debug, Default)]
 pub struct Builder {
     pieces: Vec<Piece>,
     places: Vec<u32>,
-    /// Pieces that have a place.
+    /// The number of distinct chunks that have been placed in the image so far.
     placed: u32,
     packed: u64,
     size: u64,
 }
 
 impl Builder {
-    /// Adds a piece to the data file. Answers with its number.
-    ///
-    /// # Errors
-    /// When it is too long, or has nothing in it.
+    /// Appends a chunk to the data file's layout and returns the chunk's number. Fails if the chunk
+    /// is empty or too long.
     pub fn add(&mut self, digest: [u8; 32], length: u32, packed: u32) -> Result<u32, InvalidIndex> {
         let fits = |length: u32, most: usize| length > 0 && length as usize <= most;
         if !fits(length, LONGEST) || !fits(packed, LONGEST_PACKED) {
@@ -168,11 +171,11 @@ impl Builder {
         Ok(number)
     }
 
-    /// Says which piece comes next in the image.
+    /// Appends the chunk with the given number to the image's layout.
     ///
     /// # Errors
-    /// When there is none of this number, or one before it is not in the image yet; when the image has too
-    /// many.
+    /// Fails if the chunk does not exist, if a chunk with a lower number has not been placed yet,
+    /// or if the image has too many chunks.
     pub fn place(&mut self, number: u32) -> Result<(), InvalidIndex> {
         let Some(piece) = self.pieces.get(number as usize).filter(|_| number <= self.placed) else {
             return Err(InvalidIndex::Order);
@@ -186,10 +189,8 @@ impl Builder {
         Ok(())
     }
 
-    /// The index.
-    ///
-    /// # Errors
-    /// When a piece is there twice, or is not in the image; when there is nothing.
+    /// Finishes the chunk index. Fails if it is empty, or if a chunk is duplicated or not used in
+    /// the image.
     pub fn build(self) -> Result<Index, InvalidIndex> {
         let Self { pieces, places, placed, size, .. } = self;
         if places.is_empty() || placed as usize != pieces.len() {
@@ -206,12 +207,12 @@ impl Builder {
     }
 }
 
-/// Four bytes.
+/// Decodes four big-endian bytes.
 fn number(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |number, byte| (number << 8) | u32::from(*byte))
 }
 
-/// The runs in a rising list of numbers, each without its end: `[1, 2, 5]` is `[(1, 3), (5, 6)]`.
+/// Collapses ascending numbers into half-open ranges: `[1, 2, 5]` becomes `[(1, 3), (5, 6)]`.
 #[must_use]
 pub fn runs(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut runs: Vec<(u32, u32)> = Vec::new();
@@ -262,15 +263,15 @@ mod tests {
         let order = HEAD + 3 * ROW;
         let cases: [(Change<'_>, &str); 11] = [
             (&|text| text.truncate(10), "too short"),
-            (&|text| text[7] = b'2', "another format"),
-            (&|text| text.push(0), "another length"),
-            (&|text| text.truncate(order), "another length"),
-            (&|text| text[8..12].copy_from_slice(&9_u32.to_be_bytes()), "too many pieces"),
-            (&|text| text[12] = 0xff, "too many pieces"),
-            (&|text| text[HEAD + 33] = 0xff, "too long, or empty"),
-            (&|text| text[HEAD + 36..HEAD + 40].fill(0), "too long, or empty"),
-            (&|text| text[HEAD + ROW..HEAD + ROW + 32].fill(7), "a piece twice"),
-            (&|text| text[order + 3] = 1, "another order"),
+            (&|text| text[7] = b'2', "unknown format"),
+            (&|text| text.push(0), "does not have the length"),
+            (&|text| text.truncate(order), "does not have the length"),
+            (&|text| text[8..12].copy_from_slice(&9_u32.to_be_bytes()), "too many chunks"),
+            (&|text| text[12] = 0xff, "too many chunks"),
+            (&|text| text[HEAD + 33] = 0xff, "too long or empty"),
+            (&|text| text[HEAD + 36..HEAD + 40].fill(0), "too long or empty"),
+            (&|text| text[HEAD + ROW..HEAD + ROW + 32].fill(7), "a chunk twice"),
+            (&|text| text[order + 3] = 1, "different order"),
             (&|text| text[order + 15] = 1, "that is not in the image"),
         ];
         for (change, why) in cases {

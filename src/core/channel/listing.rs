@@ -1,4 +1,5 @@
-//! A channel's listing: which releases it has, and on what conditions a node may have each.
+//! A channel's listing: the signed document that names the channel's releases and the conditions
+//! under which a node may install each.
 
 use std::collections::BTreeSet;
 
@@ -12,55 +13,55 @@ use super::{
     rollout::Rollout,
 };
 
-/// Format of a [`Listing`].
+/// The schema version of [`ChannelListing`].
 pub const SCHEMA: u32 = 1;
 
-/// What a channel has.
+/// The releases that a channel offers, with their rollouts and conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Listing {
-    /// [`SCHEMA`].
+    /// The format version, always [`SCHEMA`].
     pub schema: u32,
     /// The channel's name: `stable`.
     pub channel: String,
-    /// How long nodes should wait between two looks, in seconds.
+    /// How long nodes should wait between two channel checks, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poll_seconds: Option<u64>,
-    /// Its releases, in any order.
+    /// The channel's releases, in any order.
     pub releases: Vec<Offer>,
     #[serde(flatten)]
     others: Others,
 }
 
-/// A release in a channel.
+/// A release's entry in a channel listing: its rollout and the conditions for installing it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Which one.
     pub version: Version,
-    /// Whom it is offered to.
+    /// Which fraction of the nodes is offered the release, and when.
     pub rollout: Rollout,
-    /// Every node must have run this one before it may have a later one; says why.
+    /// If set, every node must run this release before any later one. The value is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub barrier: Option<String>,
-    /// No update leads away from it; says why.
+    /// If set, nodes that run this release get no further updates. The value is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_end: Option<String>,
-    /// It is withdrawn; says why.
+    /// If set, the release is withdrawn. The value is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recalled: Option<String>,
-    /// Where nodes go that run it, of a release that was recalled. Agents of 0.1 take it for a remark.
+    /// Whether nodes that run this release roll back after its recall, and to which release.
+    /// Version 0.1 agents ignore the field as a comment.
     #[serde(rename = "x-back-to", default, skip_serializing_if = "Option::is_none")]
     pub back: Option<Back>,
-    /// What agents of 0.1 go by: nodes that run any newer release that was recalled go back to this one. Others
-    /// ask [`Listing::way_back`].
+    /// Legacy flag for version 0.1 agents, which roll back to this release from any newer recalled
+    /// release. Newer agents use [`ChannelListing::rollback_target`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub downgrade: bool,
-    /// What a node must run to be updated to it.
+    /// If set, only nodes that run a matching release may update to this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<VersionReq>,
-    /// The oldest lockkeeper that may install it.
+    /// The oldest lockkeeper version that may install the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_agent: Option<Version>,
-    /// Nobody begins to install it from then on.
+    /// No node starts to install the release from this time on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     #[serde(flatten)]
@@ -68,7 +69,7 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// A release without further conditions.
+    /// Creates an offer with no conditions other than its rollout.
     #[must_use]
     pub fn new(version: Version, rollout: Rollout) -> Self {
         Self {
@@ -86,8 +87,8 @@ impl Offer {
         }
     }
 
-    /// Why nodes have to run it before they get a later one, if they have to. Nobody has to run what was
-    /// recalled.
+    /// Returns the reason why nodes must run this release before a later one, if it is a barrier. A
+    /// recalled release is never a barrier.
     #[must_use]
     pub fn holds(&self) -> Option<&str> {
         self.barrier.as_deref().filter(|_| self.recalled.is_none())
@@ -95,7 +96,7 @@ impl Offer {
 }
 
 impl Listing {
-    /// A channel without releases.
+    /// Creates a listing without releases.
     #[must_use]
     pub fn new(channel: &str) -> Self {
         Self {
@@ -107,11 +108,8 @@ impl Listing {
         }
     }
 
-    /// Reads the listing of `channel`. One condition that is not understood is one too many: the
-    /// whole listing is refused, since what is left might lead past a barrier.
-    ///
-    /// # Errors
-    /// When it is not one, or another channel's, or has what is not known here.
+    /// Parses and validates the listing of `channel`. A single unknown field rejects the whole
+    /// listing, because skipping one release could let a node bypass a barrier.
     pub fn parse(text: &[u8], channel: &str) -> Result<Self, DocumentError> {
         let listing: Self = document::read(text)?;
         document::schema(listing.schema, SCHEMA)?;
@@ -133,29 +131,28 @@ impl Listing {
         Ok(listing)
     }
 
-    /// The release of this version.
+    /// Returns the offer for the release with the given version.
     #[must_use]
     pub fn offer(&self, version: &Version) -> Option<&Offer> {
         self.releases.iter().find(|offer| offer.version == *version)
     }
 
-    /// The same, to change it.
     pub(crate) fn offer_mut(&mut self, version: &Version) -> Option<&mut Offer> {
         self.releases.iter_mut().find(|offer| offer.version == *version)
     }
 }
 
-/// Where nodes go that run a recalled release.
+/// The action that nodes take when the release that they run is recalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Value", into = "String")]
 pub enum Back {
-    /// To this older one.
-    To(Version),
-    /// Nowhere, until there is a newer one.
+    /// Roll back to the given older release.
+    #[serde(rename = "To")] To(Version),
+    /// Stay on the recalled release until a newer one is offered.
     Stay,
 }
 
-/// What is no version leads nowhere.
+/// Any value that is not a version string means [`RecallAction::Stay`].
 impl From<Value> for Back {
     fn from(value: Value) -> Self {
         let version = value.as_str().and_then(|text| Version::parse(text).ok());
@@ -203,18 +200,18 @@ mod tests {
     fn what_is_not_understood_is_not_obeyed() {
         assert_eq!(
             refused(|text, _| *text = text.replace("\"rollout\"", "\"moon\":1,\"rollout\"")),
-            "release 2026.9.0 has \"moon\", which this version of lockkeeper does not know"
+            "release 2026.9.0 has the field \"moon\", which this version of lockkeeper does not know"
         );
         assert!(refused(|text, _| *text = text.replace("share", "phase")).contains("`phase`"));
         let wrong = refused(|_, listing| listing.releases[0].rollout = Rollout::Share(1.5));
-        assert!(wrong.starts_with("the rollout of 2026.9.0: 1.5 is no share"), "{wrong}");
+        assert!(wrong.starts_with("the rollout of 2026.9.0: 1.5 is not a valid share"), "{wrong}");
         assert_eq!(
             refused(|_, listing| listing.channel = "alpha".to_owned()),
-            "it is the listing of \"alpha\", not of \"stable\""
+            "the listing is for channel \"alpha\", not \"stable\""
         );
         assert_eq!(
             refused(|_, listing| listing.releases.push(listing.releases[0].clone())),
-            "release 2026.9.0 is there twice"
+            "release 2026.9.0 is listed twice"
         );
     }
 }

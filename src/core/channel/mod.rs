@@ -1,12 +1,13 @@
-//! Release channels: what a fleet should run, and when each of its nodes may.
+//! Release channels: which release a fleet should run, and when each node may install it.
 //!
-//! A channel is a signed [`listing::Listing`] of releases with their rollouts; a release is a signed
-//! [`release::Release`]: for each system an exact set of packages. Who signed what is the business of
-//! the adapter that reads them (TUF, <https://theupdateframework.github.io/specification/latest/>);
-//! here they are data, and [`choose::choose`] is the only way to a decision.
+//! A channel is a signed [`listing::ChannelListing`] of releases with their rollouts. A release is
+//! a signed [`release::Release`], with an exact set of packages for each system. The crate
+//! `lockkeeper-channel` verifies the signatures (TUF,
+//! <https://theupdateframework.github.io/specification/latest/>). This module treats the documents
+//! as plain data, and only [`choose::choose_release`] decides which release a node gets.
 //!
 //! ```text
-//! listing, releases, node, now ─► choose ─► the release to run, or why none
+//! listing, releases, node, now ─► choose_release ─► the release to run, or why there is none
 //! ```
 
 pub mod allowed;

@@ -1,31 +1,32 @@
-//! What a server that paces says a node may be updated to next, whatever protocol it speaks.
+//! The protocol-independent response of a pacing server (Omaha or Cincinnati), which decides when
+//! each node may update to which release.
 //!
-//! Nobody signs such an answer, so it only ever narrows what the channel has.
+//! The response is not signed, so it can only narrow down the releases that the channel offers.
 
 use std::{collections::BTreeSet, fmt};
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-/// What a server lets a node have next.
+/// The releases that a pacing server allows a node to install next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paced {
-    /// The server, for people.
-    pub by: String,
-    /// These, and no others.
+    /// The pacing server's URL, for messages.
+    #[serde(rename = "by")] pub by: String,
+    /// The only releases that the node may update to.
     pub versions: BTreeSet<Version>,
-    /// Why these, or none, if the server says so.
+    /// The pacing server's reason for allowing only these releases, or none, if there is one.
     #[serde(default)]
     pub why: Option<String>,
-    /// How many seconds to wait until it is asked again, if it says so.
+    /// Seconds until the pacing server should be queried again, if it sets an interval.
     #[serde(default)]
     pub wait: Option<u64>,
 }
 
-/// As the end of a sentence about a release that it does not let a node have.
+/// Completes the sentence "VERSION is …" for a release that the pacing server holds back.
 impl fmt::Display for Paced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not what {} lets this node have now", self.by)?;
+        write!(f, "not currently allowed for this node by {}", self.by)?;
         self.why.as_ref().map_or(Ok(()), |why| write!(f, ": {why}"))
     }
 }

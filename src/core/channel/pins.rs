@@ -1,4 +1,5 @@
-//! Images of containers that a release names, to the byte.
+//! Container images that a release pins to exact digests, and the resulting policy for image
+//! updates on a node.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -6,22 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{container_images::name::Tag, digest::is_sha256};
 
-/// The most that one release may name.
+/// The maximum number of container images that one release may pin.
 pub const MOST: usize = 10_000;
 
-/// A name of an image, and what it is to stand for: `registry.example.com/shop/web:1@sha256:…`.
+/// A container image name pinned to a digest: `registry.example.com/shop/web:1@sha256:…`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pin {
-    /// As containers name it: `registry.example.com/shop/web:1`.
+    /// The image name with its tag, as containers refer to it: `registry.example.com/shop/web:1`.
     pub name: String,
-    /// The digest of its manifest (OCI image specification, "Digests"): `sha256:` and 64 hex digits.
+    /// The digest of the image's manifest (OCI image specification, "Digests"): `sha256:` and 64
+    /// hex digits.
     pub digest: String,
 }
 
-/// A text that is not a [`Pin`].
+/// A string that is not a valid [`ImagePin`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no image: write NAME:TAG@sha256:DIGEST")]
+#[error("{0:?} is not a pinned image: write NAME:TAG@sha256:DIGEST")]
 pub struct InvalidPin(String);
 
 impl FromStr for Pin {
@@ -60,19 +62,19 @@ impl From<Pin> for String {
     }
 }
 
-/// What names of images may come to stand for on a node.
+/// Which images a node may update its containers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Images {
-    /// Whatever their registries have by them: no channel has a say.
+    /// No channel restricts the images: each tag follows its registry.
     #[default]
     ByTag,
-    /// These digests, by name; no other name moves.
+    /// Only the listed digests are allowed, by image name. Other images are not updated.
     Only(BTreeMap<String, String>),
 }
 
 impl Images {
-    /// Whether an image that was pulled may be taken by a name now. `digest`: the one it was pulled by, if it
-    /// was.
+    /// Returns whether a pulled image may now be used under `name`. `digest` is set if the image
+    /// was pulled by digest.
     #[must_use]
     pub fn allow(&self, name: &str, digest: Option<&str>) -> bool {
         match self {
@@ -104,7 +106,7 @@ mod tests {
             format!("localhost/web:1@sha256:{hex}"),
         ] {
             assert!(
-                wrong.parse::<Pin>().unwrap_err().to_string().contains("is no image"),
+                wrong.parse::<Pin>().unwrap_err().to_string().contains("is not a pinned image"),
                 "{wrong}"
             );
         }

@@ -1,4 +1,5 @@
-//! A release: what a node of each system should run.
+//! A release: the signed document that lists the exact packages and images that nodes of each
+//! distribution and architecture should run.
 
 use std::collections::BTreeSet;
 
@@ -16,29 +17,28 @@ use crate::{
     packages::{choice::origin::Distribution, plan::SystemImage},
 };
 
-/// Format of a [`Release`].
+/// The schema version of [`Release`].
 pub const SCHEMA: u32 = 1;
 
-/// The most packages that one set may have: more than any distribution has.
+/// The maximum number of packages in one set, which is more than any distribution has.
 const MOST: usize = 200_000;
 
-/// How urgent a release is, for people and for `explain`; it does not make a node hurry.
+/// How urgent a release is. Shown to administrators, for example by `explain`; nodes do not install
+/// urgent releases sooner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Urgency {
-    /// Whenever.
     Low,
-    /// As usual.
     #[default]
     Medium,
-    /// It fixes something that is attacked, or will be.
+    /// The release fixes a vulnerability that is exploited, or is expected to be.
     High,
-    /// It fixes something that is being attacked.
+    /// The release fixes a vulnerability that is under active attack.
     Critical,
 }
 
 impl Urgency {
-    /// The word that people see.
+    /// Returns the urgency's lower-case name for display.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -50,70 +50,73 @@ impl Urgency {
     }
 }
 
-/// One version of what a fleet runs.
+/// One version of a fleet's software: an exact set of packages or an image for each system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Release {
-    /// [`SCHEMA`].
+    /// The format version, always [`SCHEMA`].
     pub schema: u32,
-    /// Its version; a later release has a greater one (<https://semver.org>, 11).
+    /// The release's version. Later releases have higher precedence (<https://semver.org>, item
+    /// 11).
     pub version: Version,
-    /// When it was made; for people.
+    /// When the release was created. For display only.
     pub created: Timestamp,
-    /// What it is about, or where to read that.
+    /// The release notes, or a link to them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub notes: String,
-    /// How urgent it is.
     #[serde(default)]
     pub urgency: Urgency,
-    /// What each system gets. A node whose system is not here gets nothing.
+    /// One set for each distribution and architecture. A node without a matching set installs
+    /// nothing.
     pub sets: Vec<Set>,
-    /// What names of container images stand for, on every system; `None`: it says nothing of them.
+    /// The container images that the release pins on all systems. `None` leaves container images
+    /// unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<Vec<Pin>>,
     #[serde(flatten)]
     others: Others,
 }
 
-/// What one system gets: packages, an image, or both.
+/// The contents of a release for one distribution and architecture: packages, a system image, or
+/// both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
-    /// The distribution, as os-release(5) has it in `ID`: `debian`.
+    /// The distribution's `ID` in os-release(5): `debian`.
     pub distribution: String,
-    /// Its release, `VERSION_CODENAME`: `bookworm`.
+    /// The distribution's `VERSION_CODENAME` in os-release(5): `bookworm`.
     pub codename: String,
-    /// The machine's architecture, as dpkg has it (`amd64`), or a CPU variant of it (`amd64v3`).
+    /// The machine's dpkg architecture (`amd64`), or a CPU variant of it (`amd64v3`).
     pub arch: String,
-    /// Archives that the packages are in, where the node's own do not have them (any more).
+    /// Extra archives for packages that the node's own sources do not provide, or no longer do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archives: Vec<Archive>,
-    /// Every package that may be installed, with the one version that may. A node takes of them
-    /// those that it has, and those that they need.
+    /// Every package that may be installed, each with its only allowed version. A node updates the
+    /// packages that it already has and installs their dependencies.
     #[serde(default)]
     pub packages: Vec<Package>,
-    /// The whole system, for nodes that are ready for images; they take no packages then.
+    /// A complete system image. Nodes that are prepared for images install it instead of the
+    /// packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<SystemImage>,
 }
 
-/// One version of one package, to the byte.
+/// One exact package file in a release, identified by version and digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Package {
-    /// Name, without architecture.
+    /// The package name, without an architecture suffix.
     pub name: String,
     /// Architecture of the package: `amd64`, `all`.
     pub arch: String,
-    /// Version.
     pub version: String,
-    /// SHA-256 of the file, lower-case hex.
+    /// The SHA-256 digest of the package file, in lower-case hex.
     pub sha256: String,
-    /// Its size in bytes.
+    /// The size of the package file in bytes.
     pub size: u64,
 }
 
 impl Package {
-    /// `name:arch`
+    /// Returns the package's `name:arch` key.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{}:{}", self.name, self.arch)
@@ -121,7 +124,6 @@ impl Package {
 }
 
 impl Release {
-    /// A new one.
     #[must_use]
     pub fn new(version: Version, created: Timestamp, sets: Vec<Set>) -> Self {
         Self {
@@ -136,10 +138,8 @@ impl Release {
         }
     }
 
-    /// Reads the document of release `version`.
-    ///
-    /// # Errors
-    /// When it is not one, or one of another version, or has what is not known here.
+    /// Parses and validates a release document. Rejects unknown fields, and a document for a
+    /// version other than `version`.
     pub fn parse(text: &[u8], version: &Version) -> Result<Self, DocumentError> {
         let release: Self = document::read(text)?;
         document::schema(release.schema, SCHEMA)?;
@@ -171,7 +171,7 @@ impl Release {
         }
     }
 
-    /// The set for a system.
+    /// Returns the release's set for the given distribution and architecture.
     #[must_use]
     pub fn set(&self, distribution: &Distribution, arch: &str) -> Option<&Set> {
         self.sets.iter().find(|set| {
@@ -181,8 +181,8 @@ impl Release {
         })
     }
 
-    /// The sets that a machine can use, the best first: those of its CPU variants, then that of its
-    /// architecture.
+    /// Returns the sets that a machine can use, best first: the sets for its CPU variants, then the
+    /// set for its base architecture.
     pub fn usable_sets<'a>(
         &'a self,
         (distribution, arch): &'a (Distribution, String),
@@ -193,7 +193,7 @@ impl Release {
 }
 
 impl Set {
-    /// `debian bookworm (amd64)`
+    /// Describes the set's target system for messages: `debian bookworm (amd64)`.
     #[must_use]
     pub fn system(&self) -> String {
         format!("{} {} ({})", self.distribution, self.codename, self.arch)
@@ -226,7 +226,8 @@ impl Set {
 }
 
 impl Package {
-    /// deb-version(7) and Debian Policy 5.6.1 say what a name and a version may be made of.
+    /// Validates the package's fields. deb-version(7) and Debian Policy 5.6.1 define the characters
+    /// allowed in versions and names.
     fn check(&self) -> Result<(), InvalidValue> {
         let word = |text: &str, more: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -246,7 +247,8 @@ impl Package {
     }
 }
 
-/// The largest image: more than an index can have is refused there.
+/// The maximum size of a system image in bytes. The chunk index separately rejects an image with
+/// too many chunks.
 pub(crate) const LARGEST_IMAGE: u64 = 16 << 30;
 
 fn check_image(image: &SystemImage) -> Result<(), InvalidImage> {
@@ -257,7 +259,7 @@ fn check_image(image: &SystemImage) -> Result<(), InvalidImage> {
     may_be_image(version, *size)
 }
 
-/// Whether a release may have an image of this version and size (in bytes).
+/// Checks that a release may contain a system image with the given version and size in bytes.
 pub fn may_be_image(version: &str, size: u64) -> Result<(), InvalidImage> {
     if !plain(version) || version.len() > 200 {
         return Err(InvalidImage::Version(version.to_owned()));
@@ -268,7 +270,8 @@ pub fn may_be_image(version: &str, size: u64) -> Result<(), InvalidImage> {
     Ok(())
 }
 
-/// A name of characters that mean nothing to a file system, a server or an address.
+/// Returns whether `name` is short and has no characters that are special to file systems, web
+/// servers or URLs.
 #[must_use]
 pub fn plain(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -325,7 +328,7 @@ mod tests {
         let with = |field: &str| text.replacen('{', &format!("{{\"{field}\": true, "), 1);
         assert_eq!(
             parse(&with("only_on_mondays")).unwrap_err(),
-            "the release has \"only_on_mondays\", which this version of lockkeeper does not know"
+            "the release has the field \"only_on_mondays\", which this version of lockkeeper does not know"
         );
         parse(&with("x-ticket")).unwrap();
         let twice = with("notes").replacen("true", "\"a\", \"notes\": \"b\"", 1);
@@ -336,19 +339,19 @@ mod tests {
     fn a_release_is_what_it_was_asked_for_and_each_thing_is_there_once() {
         assert_eq!(
             refused(|r| r.version = Version::new(2026, 8, 0)),
-            "it says that it is 2026.8.0, not 2026.9.0"
+            "the document describes release 2026.8.0, not 2026.9.0"
         );
         assert_eq!(
             refused(|r| r.schema = 2),
-            "it has format 2, and this version of lockkeeper knows format 1"
+            "schema version 2 is not supported; this version of lockkeeper supports 1"
         );
         assert_eq!(
             refused(|r| r.sets.push(r.sets[0].clone())),
-            "it has two sets for debian bookworm (amd64)"
+            "the release has two sets for debian bookworm (amd64)"
         );
         assert_eq!(
             refused(|r| r.sets[0].packages.push(package())),
-            "openssl:amd64 is there twice for debian bookworm (amd64)"
+            "openssl:amd64 is listed twice for debian bookworm (amd64)"
         );
     }
 
@@ -364,7 +367,7 @@ mod tests {
         ];
         for (change, what) in cases {
             let text = refused(|r| change(&mut r.sets[0].packages[0]));
-            assert!(text.ends_with(&format!("is no {what} of a package")), "{text}");
+            assert!(text.ends_with(&format!("is not a valid package {what}")), "{text}");
         }
     }
 
@@ -380,9 +383,9 @@ mod tests {
         };
         with(&image).unwrap();
         for (wrong, why) in [
-            (SystemImage { version: "../12".to_owned(), ..image.clone() }, "is no version"),
-            (SystemImage { sha256: "0F".repeat(32), ..image.clone() }, "is no SHA-256"),
-            (SystemImage { size: 0, ..image.clone() }, "is empty"),
+            (SystemImage { version: "../12".to_owned(), ..image.clone() }, "is not a valid image version"),
+            (SystemImage { sha256: "0F".repeat(32), ..image.clone() }, "is not a valid SHA-256"),
+            (SystemImage { size: 0, ..image.clone() }, "must not be empty"),
             (SystemImage { size: LARGEST_IMAGE + 1, ..image }, "or larger than"),
         ] {
             let said = with(&wrong).unwrap_err();

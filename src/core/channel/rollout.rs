@@ -1,4 +1,5 @@
-//! How a release spreads over a fleet: who may have it when.
+//! Gradual rollouts: the fraction of a fleet that is offered a release over time, and each node's
+//! position in that order.
 
 use std::time::Duration;
 
@@ -7,31 +8,31 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Which share of the nodes a release is offered to.
+/// The fraction (share) of the nodes that is offered a release.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 pub enum Rollout {
-    /// To this share, until somebody says otherwise; 0 is nobody, 1 everybody.
+    /// A fixed fraction of the nodes, from 0 (none) to 1 (all), until an administrator changes it.
     Share(f64),
-    /// To a share that grows evenly up to everybody.
+    /// A fraction that grows linearly until it covers all nodes.
     Ramp {
-        /// When it begins; before that, nobody.
+        /// When the rollout starts. No node is offered the release earlier.
         start: Timestamp,
-        /// How long until it is everybody.
+        /// How long the rollout takes to reach all nodes.
         seconds: u64,
-        /// The share at the beginning.
+        /// The fraction of nodes that is offered the release at the start.
         #[serde(default)]
         from: f64,
     },
 }
 
-/// A share that is not between 0 and 1.
+/// A rollout fraction that is not between 0 and 1.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("{0} is no share: it is between 0 and 1")]
+#[error("{0} is not a valid share: it must be between 0 and 1")]
 pub struct InvalidShare(f64);
 
 impl Rollout {
-    /// To everybody.
+    /// A rollout that offers the release to all nodes at once.
     pub const EVERYBODY: Self = Self::Share(1.0);
 
     pub(super) fn check(&self) -> Result<(), InvalidShare> {
@@ -39,7 +40,7 @@ impl Rollout {
         if (0.0..=1.0).contains(share) { Ok(()) } else { Err(InvalidShare(*share)) }
     }
 
-    /// The share at `now`, between 0 and 1.
+    /// Returns the fraction of nodes that is offered the release at `now`, between 0 and 1.
     #[must_use]
     pub fn share(&self, now: Timestamp) -> f64 {
         match self {
@@ -55,36 +56,37 @@ impl Rollout {
         }
     }
 
-    /// When it reaches this position; `None` when it will not.
+    /// Returns when the rollout reaches `position`, or `None` if it does not advance automatically.
     #[must_use]
     pub(crate) fn reaches(&self, position: Position) -> Option<Timestamp> {
         let Self::Ramp { start, seconds, from } = self else { return None };
         let ahead = position.0 - from;
         let wait = if ahead < 0.0 { 0.0 } else { ahead / (1.0 - from) * seconds_f64(*seconds) };
-        // Rounded up: a moment too soon is a look in vain.
+        // Round up, because a channel check just before the rollout reaches the node would be
+        // wasted.
         let wait = Duration::try_from_secs_f64(wait.ceil() + 1.0).ok()?;
         start.checked_add(wait).ok()
     }
 
-    /// The same rollout, stopped where it is.
+    /// Returns a rollout that stays at the fraction reached at `now`.
     #[must_use]
     pub fn paused(&self, now: Timestamp) -> Self {
         Self::Share(self.share(now))
     }
 }
 
-#[allow(clippy::cast_precision_loss)] // a day more or less in a million years
+#[allow(clippy::cast_precision_loss)] // the rounding error is negligible for any realistic duration
 fn seconds_f64(seconds: u64) -> f64 {
     seconds as f64
 }
 
-/// Where a node stands in the order of one release: at least 0, less than 1. Another release has
-/// another order, so that it is not always the same nodes that go first.
+/// A node's position in the rollout of one release, in `[0, 1)`. The order differs for each
+/// release, so that the same nodes do not always go first.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub(crate) struct Position(f64);
 
 impl Position {
-    /// Of this node, with this release.
+    /// Derives the position from a hash of the node's id and the release's version.
     #[must_use]
     pub fn of(node: &str, release: &Version) -> Self {
         let mut hash = Sha256::new();
@@ -97,13 +99,13 @@ impl Position {
         Self(f64::from(number) / (f64::from(u32::MAX) + 1.0))
     }
 
-    /// Whether a release that is offered to `share` is offered to this node.
+    /// Returns whether a rollout to the fraction `share` of the nodes includes this position.
     #[must_use]
     pub fn is_within(self, share: f64) -> bool {
         self.0 < share
     }
 
-    /// As a number, at least 0 and less than 1.
+    /// Returns the position as a number in `[0, 1)`.
     #[must_use]
     pub(crate) fn fraction(self) -> f64 {
         self.0

@@ -1,4 +1,5 @@
-//! What a node remembers of its course with a server: what that has offered, and how far it is with it.
+//! Tracks the release that an Omaha server has offered to a node and the node's progress with it,
+//! and derives the events to report to the server.
 
 use std::collections::BTreeSet;
 
@@ -10,71 +11,70 @@ use super::{
     response::Offer,
 };
 
-/// Format of [`Course`].
+/// The schema version of [`TrackedOffer`].
 pub const SCHEMA: u32 = 1;
 
-/// One offer, and what has become of it. Durable.
+/// An Omaha server's update offer and the node's progress with it. Stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Course {
-    /// [`SCHEMA`].
+    /// The format version, always [`SCHEMA`].
     pub schema: u32,
-    /// Whose offer it is.
-    pub with: With,
-    /// The release that ran when it was made.
+    /// The server, application and track that the offer came from.
+    #[serde(rename = "with")] pub with: With,
+    /// The release that the node ran when the offer was made.
     pub from: Option<Version>,
-    /// The release that is offered.
+    /// The release that the server offered.
     pub to: Version,
-    /// How far the node is with it.
     pub stage: Stage,
 }
 
-/// A server, and what it was asked about.
+/// The Omaha server, application and track that an offer comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct With {
-    /// The server's address.
+    /// The Omaha server's URL.
     pub server: String,
-    /// The application's id.
+    /// The Omaha application id.
     pub app: String,
-    /// The channel's name.
+    /// The Omaha track, which is the channel's name.
     pub track: String,
 }
 
-/// How far a node is with an offer.
+/// How far a node has got with an update that an Omaha server offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
-    /// It was made.
+    /// The server has offered the update, and the node has not started it.
     Offered,
-    /// The server was told that it is put off.
+    /// The node has reported the update as deferred.
     Deferred,
-    /// The server was told of the download: it takes the node to be in the middle of it.
+    /// The node has reported the download, so the server considers the update in progress.
     Begun,
-    /// The server was told that it failed.
+    /// The node has reported the update as failed.
     Failed,
-    /// It is over.
+    /// The update has finished, and no more events are reported for it.
     Ended,
 }
 
 impl Course {
-    /// An offer that was just made.
+    /// Starts tracking an offer that the server has just made.
     #[must_use]
     pub const fn new(with: With, from: Option<Version>, to: Version) -> Self {
         Self { schema: SCHEMA, with, from, to, stage: Stage::Offered }
     }
 
-    /// Whether the node may be in the middle of it.
+    /// Returns whether the offered update has neither failed nor finished.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         matches!(self.stage, Stage::Offered | Stage::Deferred | Stage::Begun)
     }
 
-    /// Takes news in; what the server is to be told of them, if anything.
+    /// Advances the offer's stage, and returns the event to report to the server, if any.
     pub fn tell(&mut self, news: News) -> Option<Event> {
         let next = match (self.stage, news) {
             (Stage::Ended, _) => return None,
             (Stage::Failed, News::RolledBack) => Stage::Ended,
             (Stage::Failed, _) => return None,
-            // What the node does meanwhile is about another release.
+            // While the offer is deferred, any other progress belongs to a different release.
             (Stage::Deferred, news) if !matches!(news, News::Healthy) => return None,
             (Stage::Offered, News::Deferred) => Stage::Deferred,
             (stage, News::Deferred) => stage,
@@ -90,8 +90,8 @@ impl Course {
         Some(Event { kind, outcome, code, previous, next })
     }
 
-    /// Takes in what a look at the channel has come to: the release that runs, and the one that is to be next.
-    /// What is to be told of that.
+    /// Reconciles the offer with a channel check, which found the running release `current` and the
+    /// next release `target`. Returns the progress to report to the server, if any.
     pub fn look(&mut self, current: Option<&Version>, target: Option<&Version>) -> Option<News> {
         let to = Some(&self.to);
         match self.stage {
@@ -100,33 +100,36 @@ impl Course {
                 None
             }
             _ if current == to || target == to => None,
-            // Put off (3/9) it would keep its place among those that are updated.
+            // Report an error: with a deferral (event 3/9), the server would keep counting the node
+            // as updating.
             Stage::Offered | Stage::Begun => Some(News::GivenUp),
             Stage::Deferred | Stage::Failed | Stage::Ended => None,
         }
     }
 
-    /// The offer is what runs, and the server does not know it.
+    /// Returns whether the node runs the offered release but has not yet reported that to the
+    /// server.
     #[must_use]
     pub fn is_reached(&self, current: Option<&Version>) -> bool {
         self.is_open() && current == Some(&self.to)
     }
 }
 
-/// What an offer leads to.
+/// The actions that follow from an Omaha server's offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The releases that the node may have next.
+    /// The releases that the node may install next.
     pub versions: BTreeSet<Version>,
-    /// Why these, or none, if there is more to say.
+    /// An explanation for administrators of why only these releases, or none, are allowed.
     pub why: Option<String>,
-    /// What is to be remembered, if that is something new.
+    /// A new offer that must be stored.
     pub course: Option<Course>,
-    /// What the server is to be told in return.
+    /// An event to send to the server in response.
     pub tell: Option<Event>,
 }
 
-/// Takes an offer in. `course`: what is remembered of this server; `current`: the release that runs.
+/// Decides how to act on a server's offer, given the stored offer from that server and the running
+/// release `current`.
 #[must_use]
 pub fn decide(
     offer: Offer,
@@ -141,15 +144,15 @@ pub fn decide(
             let is_new = current < Some(&version) && open != Some(&version);
             let course = || Course::new(with.clone(), current.cloned(), version.clone());
             let course = is_new.then(course);
-            let why = Some(format!("it offers {version}"));
+            let why = Some(format!("the server offers {version}"));
             Decision { versions: [version].into(), why, course, ..none }
         }
         (Offer::Underway, Some(version)) => {
-            let why = Some(format!("it has offered {version} before"));
+            let why = Some(format!("the server offered {version} earlier"));
             Decision { versions: [version.clone()].into(), why, ..none }
         }
         (Offer::Underway, None) => {
-            let why = "it took this node to be in the middle of an update, and is told otherwise";
+            let why = "the server considered an update to be in progress on this node, and was notified that none is";
             let tell = Some(Event::given_up(current));
             Decision { why: Some(why.to_owned()), tell, ..none }
         }
@@ -191,7 +194,7 @@ mod tests {
             ]
         );
         assert!(!course.is_open());
-        assert_eq!(told(&mut course, &[News::Begun]), [], "it is another update");
+        assert_eq!(told(&mut course, &[News::Begun]), [], "later progress belongs to another update");
     }
 
     #[test]
@@ -212,15 +215,15 @@ mod tests {
         for begun in [false, true] {
             let mut course = course();
             assert_eq!(course.look(Some(&one), Some(&two)), None);
-            assert_eq!(course.look(Some(&two), None), None, "it runs");
+            assert_eq!(course.look(Some(&two), None), None, "the offered release is running");
             if begun {
                 course.tell(News::Begun).unwrap();
             }
             let news = course.look(Some(&one), Some(&three)).unwrap();
             assert_eq!(told(&mut course, &[news]), [error]);
-            assert_eq!(course.look(Some(&one), None), None, "it was told");
-            assert_eq!(told(&mut course, &[News::Begun]), [], "that is another release");
-            assert!(!course.is_reached(Some(&two)), "the server heard of its end");
+            assert_eq!(course.look(Some(&one), None), None, "the abandonment was already reported");
+            assert_eq!(told(&mut course, &[News::Begun]), [], "this progress belongs to another release");
+            assert!(!course.is_reached(Some(&two)), "the end of the update was already reported");
         }
     }
 
@@ -243,21 +246,21 @@ mod tests {
         let offer = |version: &Version| Offer::Release(version.clone());
         let found = decide(offer(&two), None, &with, Some(&one));
         assert_eq!((found.versions.first(), &found.course), (Some(&two), &Some(course())));
-        // It is offered again while the node is at it, and another one.
+        // During the update, the server repeats its offer and then offers a different release.
         let mut begun = course();
         begun.tell(News::Begun).unwrap();
         assert_eq!(decide(offer(&two), Some(&begun), &with, Some(&one)).course, None);
         let other = decide(offer(&three), Some(&begun), &with, Some(&one));
         assert_eq!(other.course.unwrap().to, three);
-        // The server waits for the end of what it has offered.
+        // The server is waiting for the result of its earlier offer.
         let on = decide(Offer::Underway, Some(&begun), &with, Some(&one));
         assert_eq!((on.versions.first(), on.tell), (Some(&two), None));
         begun.tell(News::Failed(Cause::Apply)).unwrap();
         let stuck = decide(Offer::Underway, Some(&begun), &with, Some(&one));
         assert_eq!((stuck.versions.first(), stuck.tell), (None, Some(Event::given_up(Some(&one)))));
-        // It failed, and is offered once more: that is another course.
+        // A failed release that is offered again is tracked as a new offer.
         assert!(decide(offer(&two), Some(&begun), &with, Some(&one)).course.is_some());
-        // What runs, or ran before, is no update.
+        // An offer of the running release or an older one is not an update.
         assert_eq!(decide(offer(&one), None, &with, Some(&two)).course, None);
         let held = decide(Offer::Nothing(Some("because")), None, &with, Some(&one));
         assert_eq!((held.versions.len(), held.why.as_deref()), (0, Some("because")));

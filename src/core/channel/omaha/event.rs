@@ -1,45 +1,43 @@
-//! What a server is told of an update, in numbers.
+//! The numeric codes of the events that report an update's progress to an Omaha server.
 //!
-//! Kinds and results are those of the protocol
-//! (<https://github.com/google/omaha/blob/main/doc/ServerProtocolV3.md#event-request>); error codes are those
-//! that Flatcar's `update_engine` sends (`action_processor.h` in <https://github.com/flatcar/update_engine>),
-//! since that is what people who run such a server look up.
+//! Event types and results are defined by the protocol
+//! (<https://github.com/google/omaha/blob/main/doc/ServerProtocolV3.md#event-request>). Error codes
+//! are those of Flatcar's `update_engine` (`action_processor.h` in
+//! <https://github.com/flatcar/update_engine>), because operators of these servers look them up
+//! there.
 
-/// What it is about.
+/// The `eventtype` of an Omaha event: the update step that it reports on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The update as a whole.
+    /// The event reports on the update as a whole.
     Update = 3,
-    /// It is being downloaded.
     DownloadStarted = 13,
-    /// It was downloaded.
     DownloadFinished = 14,
-    /// It was installed, and the old one may still run: a kind that Nebraska has added.
+    /// The update is installed, but the old release may still be running. This event type is a
+    /// Nebraska extension.
     Installed = 800,
 }
 
-/// How it went.
+/// The `eventresult` of an Omaha event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Not well.
     Error = 0,
-    /// Well; of an update: all but the reboot is done.
+    /// The step succeeded. For a whole update, this means that only the reboot remains.
     Success = 1,
-    /// Well, and it runs.
+    /// The update succeeded and the new release is running.
     SuccessRebooted = 2,
-    /// Put off.
     Deferred = 9,
 }
 
-/// What went wrong.
+/// The `errorcode` of a failed Omaha event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// Anything else: `kActionCodeError`.
+    /// Any failure without a more specific code: `kActionCodeError`.
     Other = 1,
     /// The packages could not be installed: `kActionCodePostinstallRunnerError`.
     Install = 5,
-    /// They could not be downloaded: `kActionCodeDownloadTransferError`.
+    /// The packages could not be downloaded: `kActionCodeDownloadTransferError`.
     Download = 9,
-    /// The node runs what it ran before.
+    /// The node was rolled back to its previous release.
     RolledBack = 44,
 }

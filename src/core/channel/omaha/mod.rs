@@ -1,9 +1,10 @@
-//! Omaha, as Nebraska and other servers like `CoreUpdate` speak it: version 3.0 of the protocol
-//! (<https://github.com/google/omaha/blob/main/doc/ServerProtocolV3.md>), one POST for each request.
+//! Version 3.0 of the Omaha update protocol, as implemented by Nebraska and other servers like
+//! `CoreUpdate` (<https://github.com/google/omaha/blob/main/doc/ServerProtocolV3.md>). Each request
+//! is one POST. This module has the protocol logic; `lockkeeper-download` sends the requests.
 //!
 //! ```text
-//! Request ─► server ─► Response ─► Offer ─► Course ─► what the node may have next
-//! states before and after ─► News ─► Course ─► Event ─► server
+//! OmahaRequest ─► server ─► OmahaResponse ─► OmahaOffer ─► TrackedOffer ─► allowed releases
+//! agent state change ─► UpdateProgress ─► TrackedOffer ─► OmahaEvent ─► server
 //! ```
 
 pub mod course;
@@ -13,5 +14,4 @@ pub mod request;
 pub mod response;
 pub mod when;
 
-/// The version of the protocol.
 pub(crate) const PROTOCOL: &str = "3.0";

@@ -1,41 +1,40 @@
-//! Which changes of the agent's state a server hears of.
+//! Derives the update progress to report to an Omaha server from changes of the agent's state.
 
 use semver::Version;
 
 use super::event::{Code, Kind, Outcome};
 use crate::cycle::state::{Cause, Ended, Job, Phase, State, SupplyTask};
 
-/// What has come of an update.
+/// A step in an update's progress that is reported to an Omaha server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// It is being downloaded.
     Begun,
-    /// It could not be downloaded.
     NotDownloaded,
-    /// It is downloaded and verified.
+    /// The update is downloaded and verified.
     Downloaded,
-    /// It is installed, and the node is about to reboot, or to show that it is healthy without that.
+    /// The update is installed. The node reboots next, or goes straight to its health checks.
     Installed,
-    /// The node is healthy with it.
+    /// The node passed its health checks after the update.
     Healthy,
-    /// The node does not take it now.
+    /// The node postponed the update without changing anything.
     Deferred,
-    /// It failed here.
+    /// The update failed on this node.
     Failed(Cause),
-    /// The node has what it had before.
+    /// The node was rolled back to its previous release.
     RolledBack,
-    /// It was begun, and is not gone on with.
+    /// The update was started but will not be continued.
     GivenUp,
 }
 
 impl News {
-    /// How the protocol says it.
+    /// Returns the Omaha event type, result and error code for this progress.
     #[must_use]
     pub const fn numbers(self) -> (Kind, Outcome, Option<Code>) {
         match self {
             Self::Begun => (Kind::DownloadStarted, Outcome::Success, None),
             Self::Downloaded => (Kind::DownloadFinished, Outcome::Success, None),
-            // Not 3/1: Nebraska takes that for the end, but for Flatcar's own application.
+            // Do not send event 3/1: Nebraska treats it as the end of the update, except for
+            // Flatcar's own application.
             Self::Installed => (Kind::Installed, Outcome::Success, None),
             Self::Healthy => (Kind::Update, Outcome::SuccessRebooted, None),
             Self::Deferred => (Kind::Update, Outcome::Deferred, None),
@@ -49,7 +48,7 @@ impl News {
     }
 }
 
-/// What is new in `new`, in order.
+/// Returns the update progress between two agent states, in the order in which to report it.
 #[must_use]
 pub fn news(old: &State, new: &State) -> Vec<News> {
     [supply(old, new), cycle(&old.phase, &new.phase)].into_iter().flatten().collect()
@@ -68,7 +67,8 @@ fn supply(old: &State, new: &State) -> Option<News> {
             if is_staged {
                 Some(News::Downloaded)
             } else {
-                // One that an end of the agent has cut off is simply begun again.
+                // A download that an agent restart interrupted is not a failure: it simply starts
+                // again.
                 (new.supply.failures > old.supply.failures).then_some(News::NotDownloaded)
             }
         }
@@ -91,7 +91,7 @@ fn cycle(old: &Phase, new: &Phase) -> Option<News> {
         {
             Some(News::Installed)
         }
-        // Nothing was changed by a boot that was made for it.
+        // The node rebooted to install the update, but nothing was changed.
         (Phase::Applying { .. }, Phase::Restoring { .. }) => Some(News::Deferred),
         (Phase::Returning { .. }, Phase::Releasing { .. }) => None,
         (_, Phase::Returning { ended, .. } | Phase::Releasing { ended, .. }) => match ended {
@@ -103,23 +103,21 @@ fn cycle(old: &Phase, new: &Phase) -> Option<News> {
     }
 }
 
-/// One event.
+/// An event that reports an update's progress to an Omaha server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What it is about.
     pub kind: Kind,
-    /// How it went.
     pub outcome: Outcome,
-    /// What went wrong, with [`Outcome::Error`].
+    /// The error code, set if `outcome` is [`OmahaEventResult::Error`].
     pub code: Option<Code>,
-    /// The release that ran before; `None`: none did.
+    /// The release that ran before the update, or `None` if there was none.
     pub previous: Option<Version>,
-    /// The release that the update is to, where that is known.
+    /// The release that the update installs, if known.
     pub next: Option<Version>,
 }
 
 impl Event {
-    /// That the node is in the middle of no update.
+    /// Creates an event that tells the server that no update is in progress on this node.
     #[must_use]
     pub fn given_up(current: Option<&Version>) -> Self {
         let (kind, outcome, code) = News::GivenUp.numbers();
@@ -194,7 +192,7 @@ mod tests {
         let mut failed = state();
         failed.supply.failures = 1;
         assert_eq!(news(&staging(), &failed), [News::NotDownloaded]);
-        assert_eq!(news(&staging(), &state()), [], "the agent was started again");
+        assert_eq!(news(&staging(), &state()), [], "an agent restart is not a failed download");
     }
 
     #[test]
@@ -238,7 +236,7 @@ mod tests {
         ] {
             assert_eq!(cycle(&old, &new), expected, "{} → {}", old.word(), new.word());
         }
-        // A reboot alone is no update.
+        // A reboot without a plan is not reported as an update.
         let reboot = || Job { plan: None, ..job() };
         assert_eq!(cycle(&Phase::Deciding { job: reboot() }, &rebooting(reboot())), None);
     }

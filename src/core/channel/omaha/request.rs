@@ -1,64 +1,62 @@
-//! What a server is asked and told.
+//! Builds the XML requests that a node sends to an Omaha server.
 
 use quick_xml::escape::escape;
 use semver::Version;
 
 use super::{PROTOCOL, news::Event};
 
-/// Who we are; the server shows it to people.
+/// The client name and version, which the Omaha server shows to its operators.
 const CLIENT: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));
-/// What a node runs that has had no release yet.
+/// The version reported by a node that has not run a release yet.
 const NONE: &str = "0.0.0";
 
-/// One request. Texts are taken as they are.
+/// One request to an Omaha server. Its string fields are not validated.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// The node.
     pub node: Node<'a>,
-    /// The application's id, as the server knows it.
+    /// The application id that is registered on the Omaha server.
     pub app: &'a str,
-    /// The channel's name: the server's group.
+    /// The channel's name, which selects the group on the Omaha server.
     pub track: &'a str,
-    /// The release that runs; `None` when there has been none yet.
+    /// The running release, or `None` if the node has not run one yet.
     pub version: Option<&'a Version>,
-    /// Tells this request from all others: 32 hex digits.
+    /// A unique request id of 32 hex digits.
     pub id: &'a str,
-    /// What it is about.
     pub about: About,
-    /// What it has to tell.
+    /// The progress events to report to the server.
     pub events: &'a [Event],
 }
 
-/// What a request is about, beside its events.
+/// The purpose of an Omaha request, in addition to reporting its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum About {
-    /// Nothing else.
+    /// The request only reports events.
     Events,
-    /// That the node is there.
+    /// The request also reports that the node is alive.
     Itself,
-    /// That, and what it may have next.
+    /// The request pings the server and also asks which release to install next.
     Updates,
 }
 
-/// What a server learns of a node.
+/// The details about a node that are sent to an Omaha server.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'a> {
-    /// Its id: 32 hex digits.
+    /// The node's id: 32 hex digits.
     pub id: &'a str,
-    /// Its name, for people.
+    /// The node's display name.
     pub name: &'a str,
-    /// The boot it is in: a UUID.
+    /// The node's current boot id, a UUID.
     pub boot: &'a str,
-    /// The process that asks: 32 hex digits.
+    /// Identifies the agent process that sends the request: 32 hex digits.
     pub session: &'a str,
-    /// Its distribution, `debian`, and the release of that, `bookworm`.
+    /// The node's distribution and its codename: `("debian", "bookworm")`.
     pub system: (&'a str, &'a str),
-    /// Its architecture, as Rust has it: `x86_64`.
+    /// The node's architecture under its Rust name: `x86_64`.
     pub arch: &'a str,
 }
 
 impl Request<'_> {
-    /// The body of the POST.
+    /// Returns the XML body of the POST request.
     #[must_use]
     pub fn to_xml(&self) -> String {
         let Self { node, events, .. } = self;
@@ -129,14 +127,14 @@ fn tag(name: &str, attributes: &[(&str, &str)], inner: &str) -> String {
     format!("<{name}{attributes}>{inner}</{name}>")
 }
 
-/// 32 hex digits as the protocol wants them: `{01234567-89ab-…}`.
+/// Formats 32 hex digits as the GUID that Omaha expects: `{01234567-89ab-…}`.
 fn guid(hex: &str) -> String {
     let part = |from: usize, to: usize| hex.get(from..to).unwrap_or_default();
     let parts = [part(0, 8), part(8, 12), part(12, 16), part(16, 20), part(20, 32)];
     format!("{{{}}}", parts.join("-"))
 }
 
-/// What Nebraska tells an architecture by.
+/// Returns the `board` attribute from which Nebraska determines the architecture.
 fn board(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64-usr",

@@ -1,4 +1,4 @@
-//! What a server answers.
+//! Parses an Omaha server's XML response and extracts the release that it offers.
 
 use quick_xml::{
     Reader, XmlVersion,
@@ -9,145 +9,130 @@ use semver::Version;
 use super::PROTOCOL;
 use crate::text::{Replacement, head};
 
-/// Elements within each other, at most: the protocol has seven.
+/// The maximum nesting depth of XML elements. The Omaha protocol needs seven levels.
 const DEEPEST: usize = 16;
-/// Letters of a word of the server's that people are shown, at most.
+/// The maximum length of a value from the server that is quoted in messages.
 const LONGEST: usize = 64;
 
-/// What a server said of our application.
+/// The part of an Omaha response that concerns the configured application.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
-    /// The application's status.
+    /// The `status` attribute of the `app` element.
     pub status: String,
-    /// How many events it has taken.
+    /// The number of events that the server acknowledged.
     pub heard: usize,
-    /// What it says of updates, if it was asked.
+    /// The result of the update check, if the request contained one.
     pub check: Option<Check>,
 }
 
-/// What a server said of updates.
+/// The `updatecheck` element of an Omaha response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Check {
-    /// Its status.
+    /// The `status` attribute of the `updatecheck` element.
     pub status: String,
-    /// Seconds until it is to be asked again (`PollInterval`).
+    /// Seconds until the next update check (`PollInterval`).
     pub wait: Option<u64>,
-    /// The versions of its manifests.
+    /// The version of each `manifest` element in the update check.
     pub versions: Vec<String>,
 }
 
-/// What a server lets a node have.
+/// The update that an Omaha server offers to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// This release, and no other.
+    /// The node may install only the given release.
     Release(Version),
-    /// Nothing, and why, if it says so.
+    /// The server offers no update, with an explanation if one is known.
     Nothing(Option<&'static str>),
-    /// What it has offered before: it takes the node to be in the middle of that.
+    /// The server considers its earlier offer to be in progress on this node.
     Underway,
 }
 
-/// Why a server's response cannot be used.
+/// Why an Omaha server's response cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    /// It is not UTF-8.
-    #[error("the answer is no text")]
+    #[error("the response is not valid UTF-8")]
     NotText,
-    /// The XML parser's message, made safe to print.
-    #[error("the answer is no XML: {0}")]
+    /// The response is malformed. Holds the XML parser's message, sanitized for printing.
+    #[error("the response is not valid XML: {0}")]
     NotXml(String),
-    /// It has a document type, which could define entities.
-    #[error("the answer has a document type")]
+    /// The response has a document type declaration, which could define entities.
+    #[error("the response has a document type declaration, which is not allowed")]
     DocumentType,
-    /// It has more than one root element.
-    #[error("the answer is more than one")]
+    #[error("the response has more than one root element")]
     SecondRoot,
-    /// Its elements are nested too deeply.
-    #[error("the answer is too deep")]
+    #[error("the response is nested too deeply")]
     TooDeep,
-    /// An element is not closed.
-    #[error("the answer breaks off")]
+    #[error("the response is truncated")]
     Truncated,
-    /// The root element has another name.
-    #[error("the answer is no response of Omaha")]
+    /// The root element is not `response`.
+    #[error("the response is not an Omaha response")]
     NotOmaha,
-    /// It uses another version of the protocol.
-    #[error("the answer is of protocol {}", shown(.0))]
+    #[error("the response has the unsupported protocol version {}", shown(.0))]
     Protocol(String),
-    /// It names only other applications.
-    #[error("the answer is about the application {}", shown(.0))]
+    #[error("the response is for a different application, {}", shown(.0))]
     OtherApplication(String),
-    /// It has no `app` element.
-    #[error("the answer is about no application")]
+    /// The response has no `app` element.
+    #[error("the response names no application")]
     NoApplication,
-    /// It has two `app` elements with our id.
-    #[error("the answer has the application twice")]
+    /// The response has two `app` elements with the configured application id.
+    #[error("the response lists the application twice")]
     DuplicateApplication,
-    /// It has two `updatecheck` elements.
-    #[error("the answer speaks of updates twice")]
+    #[error("the response has two update check results")]
     DuplicateCheck,
-    /// The server reports an error that we can explain.
+    /// The server reports an error status that has a known explanation.
     #[error("{meaning} ({status})")]
     KnownFault {
-        /// The application's status.
         status: String,
-        /// Its explanation.
         meaning: &'static str,
     },
-    /// The application has an unknown status.
-    #[error("it says {} of the application", shown(.0))]
+    #[error("the server reports the unknown application status {}", shown(.0))]
     ApplicationStatus(String),
-    /// It has no `updatecheck` element.
-    #[error("it says nothing of updates")]
+    /// The response has no `updatecheck` element.
+    #[error("the response has no update check result")]
     NoCheck,
-    /// The update check has an unknown status.
-    #[error("it says {} of updates", shown(.0))]
+    #[error("the server reports the unknown update check status {}", shown(.0))]
     CheckStatus(String),
-    /// The offered version is malformed.
-    #[error("it offers {}, which is no version", shown(.0))]
+    #[error("the server offers the invalid version {}", shown(.0))]
     InvalidVersion(String),
-    /// The offer has no manifest.
-    #[error("it offers an update and does not say which")]
+    /// The update check result has no `manifest` element.
+    #[error("the server offers an update without a version")]
     NoVersion,
-    /// The offer has several manifests.
-    #[error("it offers more than one update at once")]
+    /// The update check result has several `manifest` elements.
+    #[error("the server offers more than one update at once")]
     SeveralVersions,
 }
 
-/// What Nebraska says of an application when it holds a node back, and what that means.
+/// The application statuses with which Nebraska holds a node back, and their explanations.
 const HELD: [(&str, &str); 4] = [
-    ("error-maxUpdatesPerPeriodLimitReached", "enough nodes were let go in this period"),
-    ("error-maxConcurrentUpdatesLimitReached", "enough other nodes are being updated"),
+    ("error-maxUpdatesPerPeriodLimitReached", "the limit of updates per period is reached"),
+    ("error-maxConcurrentUpdatesLimitReached", "the limit of concurrent updates is reached"),
     (
         "error-maxTimedOutUpdatesLimitReached",
-        "too many updates of other nodes have not come to an end",
+        "too many updates of other nodes have timed out",
     ),
-    ("error-updatesDisabled", "it lets nobody update at this time"),
+    ("error-updatesDisabled", "updates are currently disabled on the server"),
 ];
 
-/// What else it may say, and what that means.
+/// The application statuses that report an error, and their explanations.
 const FAULTS: [(&str, &str); 8] = [
-    ("error-unknownApplication", "it does not know the application"),
+    ("error-unknownApplication", "the server does not know the application"),
     (
         "error-unknownApplicationOrGroup",
-        "it does not know the application, or has no such track of it",
+        "the server does not know the application or its track",
     ),
-    ("error-invalidAppId", "it takes the application's id for none"),
-    ("error-restricted", "it does not serve this node"),
-    ("error-noPackageFound", "it has no release in this track"),
-    ("error-instanceRegistrationFailed", "it could not note this node down"),
-    ("error-couldNotCheckUpdatesStats", "it could not count the updates under way"),
-    ("error-failedToRetrieveUpdatePackageInfo", "it could not find out which release is next"),
+    ("error-invalidAppId", "the server rejects the application id as invalid"),
+    ("error-restricted", "the server does not serve this node"),
+    ("error-noPackageFound", "the server has no release in this track"),
+    ("error-instanceRegistrationFailed", "the server could not register this node"),
+    ("error-couldNotCheckUpdatesStats", "the server could not count the updates in progress"),
+    ("error-failedToRetrieveUpdatePackageInfo", "the server could not determine the next release"),
 ];
 
-/// Nebraska's word for a node that has told it of a download, and not of how it ended.
+/// Nebraska's status for a node that has reported a download but not the result of the update.
 const UNDERWAY: &str = "error-updateInProgressOnInstance";
 
 impl Response {
-    /// Reads what a server has answered about `app`.
-    ///
-    /// # Errors
-    /// When it is no answer of this protocol, or is about something else.
+    /// Parses an Omaha response and returns the part about the application `app`.
     pub fn parse(text: &[u8], app: &str) -> Result<Self, ResponseError> {
         let text = std::str::from_utf8(text).map_err(|_| ResponseError::NotText)?;
         let mut reader = Reader::from_str(text);
@@ -189,10 +174,8 @@ impl Response {
         }
     }
 
-    /// What it lets this node have.
-    ///
-    /// # Errors
-    /// When it does not say so: what it says instead.
+    /// Returns the server's offer for this node. Fails if the server reports an error or an unknown
+    /// status, or does not name exactly one valid version.
     pub fn offer(&self) -> Result<Offer, ResponseError> {
         let means = |words: &[(&str, &'static str)]| {
             words.iter().find(|(word, _)| *word == self.status).map(|(_, text)| *text)
@@ -224,16 +207,16 @@ impl Response {
 
 #[derive(Default)]
 struct Found {
-    /// What is said of our application.
+    /// The response for the configured application, once its `app` element was seen.
     ours: Option<Response>,
-    /// Another one of which something is said.
+    /// The id of a different application that the response mentions.
     other: Option<String>,
-    /// The element that is read is within ours.
+    /// Whether the parser is inside the configured application's `app` element.
     inside: bool,
 }
 
 impl Found {
-    /// `path`: the names of the elements down to this one.
+    /// Handles one XML element. `path` holds the element names from the root down to this element.
     fn element(
         &mut self,
         path: &[String],
@@ -272,7 +255,7 @@ impl Found {
     }
 }
 
-/// An element of our application.
+/// Handles an element inside the configured application's `app` element.
 fn inside(
     ours: &mut Response,
     path: &[&str],
@@ -291,7 +274,8 @@ fn inside(
     Ok(())
 }
 
-/// An attribute; empty where there is none. Nothing but XML's own five entities is known.
+/// Returns the value of an attribute, or an empty string if it is missing. Only XML's five
+/// predefined entities are resolved.
 fn value(element: &BytesStart<'_>, name: &str) -> Result<String, ResponseError> {
     let found = element.try_get_attribute(name).map_err(|error| not_xml(&error))?;
     let Some(found) = found else { return Ok(String::new()) };
@@ -299,21 +283,22 @@ fn value(element: &BytesStart<'_>, name: &str) -> Result<String, ResponseError> 
     Ok(value.into_owned())
 }
 
-/// An application's id, whether it is in braces or not.
+/// Strips the braces from an application id and converts it to lower case, for comparison.
 fn bare(id: &str) -> String {
     id.trim_matches(['{', '}']).to_ascii_lowercase()
 }
 
-/// A word of the server's, if it is one.
+/// Quotes a value from the server for a message. An empty, overlong or unprintable value is
+/// replaced with a placeholder.
 fn shown(text: &str) -> String {
     let is_word = !text.is_empty() && text.len() <= LONGEST;
     if is_word && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         return format!("\"{text}\"");
     }
-    "what is no word".to_owned()
+    "(empty or unprintable)".to_owned()
 }
 
-/// An error that may quote the server.
+/// Wraps an XML parser error. The message is sanitized, because it may quote the server.
 fn not_xml(error: &dyn std::fmt::Display) -> ResponseError {
     ResponseError::NotXml(head(&error.to_string(), Replacement::Space, 200))
 }
@@ -324,7 +309,7 @@ mod tests {
 
     const APP: &str = "e96281a6-d1af-4bde-9a0a-97b76e56dc57";
 
-    /// An answer with this status of the application, and this inside.
+    /// Builds a response whose `app` element has the given status and content.
     fn answer(status: &str, inside: &str) -> String {
         format!(
             "<?xml version=\"1.0\"?><response protocol=\"3.0\" server=\"s\"><daystart elapsed_seconds=\"7\"/>\
@@ -372,33 +357,33 @@ mod tests {
             ok("<manifest version=\"&b;\"/>")
         );
         for (text, why) in [
-            ("", "about no application"),
-            ("{}", "about no application"),
-            ("<html><body>Sign in</body></html>", "no response of Omaha"),
-            ("<response protocol=\"2.0\"/>", "of protocol \"2.0\""),
-            ("<response protocol=\"3.0\"><app appid=\"x\"/></response>", "the application \"x\""),
-            ("<response protocol=\"3.0\"><app", "no XML"),
-            ("<response protocol=\"3.0\">", "breaks off"),
-            ("<response protocol=\"3.0\"></app></response>", "no XML"),
+            ("", "names no application"),
+            ("{}", "names no application"),
+            ("<html><body>Sign in</body></html>", "not an Omaha response"),
+            ("<response protocol=\"2.0\"/>", "protocol version \"2.0\""),
+            ("<response protocol=\"3.0\"><app appid=\"x\"/></response>", "different application, \"x\""),
+            ("<response protocol=\"3.0\"><app", "not valid XML"),
+            ("<response protocol=\"3.0\">", "truncated"),
+            ("<response protocol=\"3.0\"></app></response>", "not valid XML"),
             ("<response protocol=\"3.0\"/><response protocol=\"3.0\"/>", "more than one"),
             (&bomb, "document type"),
-            (&ok("<manifest version=\"&b;\"/>"), "no XML"),
-            (&ok(""), "does not say which"),
-            (&ok("<manifest/>"), "no word, which is no version"),
-            (&ok("<manifest version=\"newest\"/>"), "\"newest\", which is no version"),
-            (&ok("<manifest version=\"\u{1b}[2J\"/>"), "what is no word, which is no version"),
+            (&ok("<manifest version=\"&b;\"/>"), "not valid XML"),
+            (&ok(""), "without a version"),
+            (&ok("<manifest/>"), "invalid version (empty or unprintable)"),
+            (&ok("<manifest version=\"newest\"/>"), "invalid version \"newest\""),
+            (&ok("<manifest version=\"\u{1b}[2J\"/>"), "invalid version (empty or unprintable)"),
             (&ok(&one.repeat(2)), "more than one update"),
-            (&answer("ok", ""), "nothing of updates"),
-            (&answer("ok", "<updatecheck/>"), "no word of updates"),
+            (&answer("ok", ""), "no update check result"),
+            (&answer("ok", "<updatecheck/>"), "update check status (empty or unprintable)"),
             (
                 &answer("ok", "<updatecheck status=\"error-osnotsupported\"/>"),
                 "\"error-osnotsupported\"",
             ),
             (&answer("error-noPackageFound", ""), "no release in this track"),
-            (&answer("error-else", ""), "\"error-else\" of the application"),
-            (&answer("", ""), "no word of the application"),
-            (&"<a>".repeat(40), "no response of Omaha"),
-            (&format!("<response protocol=\"3.0\">{}", "<a>".repeat(40)), "too deep"),
+            (&answer("error-else", ""), "application status \"error-else\""),
+            (&answer("", ""), "application status (empty or unprintable)"),
+            (&"<a>".repeat(40), "not an Omaha response"),
+            (&format!("<response protocol=\"3.0\">{}", "<a>".repeat(40)), "nested too deeply"),
         ] {
             let said = offer(text).unwrap_err().to_string();
             assert!(said.contains(why), "{text}: {said}");

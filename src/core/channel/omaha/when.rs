@@ -1,28 +1,30 @@
-//! When a server is asked what may come next.
+//! Decides when a node may ask an Omaha server for an update.
 //!
-//! One that counts whom it lets go takes a node to be in the middle of its update from then on, and Nebraska
-//! switches a group's updates off when that lasts for too long. No event takes such an offer back: an error
-//! would count as a release that fails. So a node asks when it may begin.
+//! A server that limits concurrent updates counts a node as updating from the moment of the offer,
+//! and Nebraska disables a group's updates if that lasts too long. No event returns an offer: an
+//! error event would count as a failed release. A node therefore asks only when it may start the
+//! update.
 
 use jiff::Timestamp;
 
 use crate::window::{Opening, Schedule};
 
-/// When a node asks.
+/// Whether a node may ask an Omaha server for an update now, or must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// It may begin now.
+    /// The node may start an update now.
     Now,
-    /// It may not; it may then, if that is known.
+    /// The node may not start an update until the given time, if that time is known.
     Later(Option<Timestamp>),
 }
 
 impl When {
-    /// By the windows of a node; `None` if it installs no updates.
+    /// Derives the timing from the node's maintenance windows. `schedule` is `None` if the node
+    /// installs no updates.
     #[must_use]
     pub fn of(schedule: Option<&Schedule>, now: Timestamp) -> Self {
         let Some(schedule) = schedule else { return Self::Later(None) };
-        // Its place in a spread depends on what it is to install, which nobody knows yet.
+        // The node's offset in a window's spread depends on the update, which is not known yet.
         match schedule.at(now, 0.0) {
             Opening::Open { .. } => Self::Now,
             Opening::OpenButWaiting { next, .. }
@@ -31,7 +33,7 @@ impl When {
         }
     }
 
-    /// When it may begin, if it may not now.
+    /// Returns when the node may start an update, if it has to wait and the time is known.
     #[must_use]
     pub const fn later(self) -> Option<Timestamp> {
         match self {
@@ -57,6 +59,6 @@ mod tests {
         let (frozen, free) = (at("2026-12-24T18:00:00Z"), at("2027-01-01T00:00:00Z"));
         assert_eq!(When::of(Some(&schedule), frozen), When::Later(Some(free)));
         assert_eq!(When::of(Some(&schedule), free), When::Now);
-        assert_eq!(When::of(None, free), When::Later(None), "it installs nothing");
+        assert_eq!(When::of(None, free), When::Later(None), "the node installs no updates");
     }
 }
