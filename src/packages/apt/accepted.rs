@@ -1,5 +1,6 @@
-//! An archive that says something else of itself than before: whoever has accepted that for the system's
-//! lists (`apt-get update --allow-releaseinfo-change`) has accepted it for ours.
+//! Handles repositories whose Release file has changed a field such as `Label`. If an administrator
+//! has accepted the change for the system's package lists (`apt-get update
+//! --allow-releaseinfo-change`), it is accepted for lockkeeper's private lists too.
 
 use std::{fs, path::Path};
 
@@ -7,11 +8,11 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, durable, program, targets::Target};
 
-/// The files that an archive speaks of itself in.
+/// The files that hold a repository's release information and its signature.
 const FILES: [&str; 3] = ["InRelease", "Release", "Release.gpg"];
 
-/// `'http://h/x ./ InRelease' changed its 'Label' value from 'a' to 'b'` → what it is about, the field and its
-/// new value.
+/// Parses apt's error `Repository 'http://h/x ./ InRelease' changed its 'Label' value from 'a' to
+/// 'b'` into the repository, the field and the new value.
 fn change(line: &str) -> Option<(&str, &str, &str)> {
     let (source, rest) = line.strip_prefix("E: Repository '")?.split_once("' changed its '")?;
     let (field, rest) = rest.split_once("' value from '")?;
@@ -19,8 +20,8 @@ fn change(line: &str) -> Option<(&str, &str, &str)> {
     Some((source, field, to))
 }
 
-/// Takes the system's word where all changes that apt complains of have been accepted there. Whether there was
-/// one.
+/// Copies the system's Release files into the private lists, for each repository whose changes in
+/// `stderr` the system's lists have all accepted. Returns whether anything was copied.
 pub(super) async fn take_over(
     layout: &Layout,
     sources: &[Target],
@@ -56,7 +57,8 @@ pub(super) async fn take_over(
     Ok(taken)
 }
 
-/// Puts the system's Release file in place of ours. The lists go with ours: they may be older than what it says.
+/// Replaces a repository's private Release files with the system's. The private package lists of
+/// the repository are deleted too, because they may be older than the new Release file.
 fn replace(layout: &Layout, theirs: &Path, start: &str) -> Result<(), AptError> {
     let ours = layout.lists();
     for entry in fs::read_dir(&ours).map_err(AptError::io("read", &ours))?.flatten() {

@@ -1,4 +1,4 @@
-//! How apt and dpkg are called: environment and options, in one place.
+//! Builds the command lines for apt and dpkg, so that their options are defined in one place.
 
 use std::path::{Path, PathBuf};
 
@@ -6,10 +6,12 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, config_path, durable, program::program};
 
-/// Seconds apt waits for dpkg's lock; a race only, the long wait is [`super::locks`]'.
+/// How long apt waits for dpkg's lock, in seconds. This only covers a race: the long wait for other
+/// package managers is in [`super::locks`].
 const LOCK_SECS: u32 = 120;
 
-/// With a file of ours, where there is one; what follows counts more.
+/// Returns an apt command that reads the configuration `file`, if it exists. Later options override
+/// the file.
 fn configured_by(layout: &Layout, name: &str, file: &Path) -> Command {
     let command = program(layout, name);
     if file.exists() { command.arg("-c").arg(file) } else { command }
@@ -19,14 +21,15 @@ fn always(command: Command) -> Command {
     ALWAYS.iter().fold(command, |command, option| command.args(["-o", option]))
 }
 
-/// The directory of the lists that packages may be taken from.
+/// Returns the directory of the package lists that updates may come from, which excludes the stale
+/// lists of broken sources.
 pub(super) fn lists(layout: &Layout) -> PathBuf {
     Some(layout.current_lists()).filter(|dir| dir.exists()).unwrap_or_else(|| layout.lists())
 }
 
-/// An apt program that sees the system's sources through our own lists, and takes no lock of the
-/// system's. What it has read of them is kept for the next call, until [`forget_cache`]: to read them
-/// is most of what such a call costs.
+/// Returns an apt command that uses the system's sources with lockkeeper's private package lists,
+/// and takes none of the system's locks. Parsing the lists is most of the cost of a call, so apt
+/// caches the result until [`remove_cache`].
 #[must_use]
 pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
     let mut command = always(configured_by(layout, name, &config_path::path(layout)));
@@ -39,7 +42,7 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
         command = options(command, &[("Dir::Etc::SourceParts", parts)]);
     }
     if let Some(bytes) = layout.limit() {
-        // In KiB; https takes http's.
+        // apt expects the limit in KiB, and applies the http setting to https too.
         command = options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
     }
     options(
@@ -48,12 +51,13 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
             ("Dir::State::Lists", lists(layout).display().to_string()),
             ("Dir::Cache::Archives", layout.no_archives().display().to_string()),
             ("Dir::Cache::pkgcache", layout.cache().display().to_string()),
-            // Nobody looks on who could be asked: only a source itself may be said to be trusted.
+            // We run unattended, so refuse unsigned repositories unless the source itself is marked
+            // as trusted.
             ("Acquire::AllowInsecureRepositories", "false".to_owned()),
             ("Acquire::AllowDowngradeToInsecureRepositories", "false".to_owned()),
             ("APT::Get::AllowUnauthenticated", "false".to_owned()),
-            // What may be removed, packages.removals says; apt's newer solver spares of itself what was
-            // installed by hand.
+            // Only `packages.removals` decides which packages may be removed. By default, apt's
+            // newer solver would spare manually installed packages.
             ("APT::Get::Remove", "true".to_owned()),
             ("APT::Solver::RemoveManual", "true".to_owned()),
             ("APT::Get::Show-User-Simulation-Note", "false".to_owned()),
@@ -62,7 +66,7 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
     )
 }
 
-/// An apt program that sees nothing but the stage in `plan_dir`.
+/// Returns an apt command whose only source is the staged repository in `plan_dir`.
 #[must_use]
 pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Command {
     let inside = |file: &str| plan_dir.join(file).display().to_string();
@@ -75,24 +79,26 @@ pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Comman
             ("Dir::Etc::PreferencesParts", inside("empty")),
             ("Dir::State::Lists", inside("lists")),
             ("Dir::Cache::Archives", inside("cache")),
-            // Nothing is fetched: it need not be able to become somebody else for that.
+            // Nothing is downloaded, so apt need not be able to switch to its unprivileged user.
             ("APT::Sandbox::User", "root".to_owned()),
-            // A release the admin prefers does not exist here, and apt would refuse to run.
+            // The administrator's default release does not exist in the stage, and apt would refuse
+            // to run.
             ("APT::Default-Release", String::new()),
-            // The rollback removes what the update has brought, and the update what its plan says.
+            // Updates and rollbacks both remove packages: those that the plan lists, and those that
+            // it has added.
             ("APT::Get::Remove", "true".to_owned()),
             // A purge script may delete data that is older than its package.
             ("APT::Get::Purge", "false".to_owned()),
             ("APT::Solver::RemoveManual", "true".to_owned()),
             ("APT::Get::Show-User-Simulation-Note", "false".to_owned()),
             ("APT::Get::AutomaticRemove", "false".to_owned()),
-            // Whether this node is in a phase was decided when the plan was made.
+            // Whether a phased update applies to this machine was decided when the plan was made.
             ("APT::Get::Always-Include-Phased-Updates", "true".to_owned()),
         ],
     )
 }
 
-/// The options of the one call that changes the system.
+/// Adds the options for an apt call that really changes packages, as opposed to a simulation.
 #[must_use]
 pub(crate) fn for_real(command: Command) -> Command {
     options(
@@ -108,11 +114,12 @@ pub(crate) fn for_real(command: Command) -> Command {
         ],
     )
     .args(["-y", "-qq"])
-    // For `super::progress`. Not standard output: apt closes this descriptor for dpkg, scripts and hooks.
+    // Progress lines for `super::progress`. They cannot go to standard output, because apt closes
+    // its status descriptor for dpkg, scripts and hooks.
     .with_log_descriptor("--option=APT::Status-Fd=")
 }
 
-/// dpkg, in the system looked after.
+/// Returns a dpkg command that operates on the managed system's root directory.
 #[must_use]
 pub fn dpkg(layout: &Layout) -> Command {
     let command = program(layout, "dpkg");
@@ -122,18 +129,20 @@ pub fn dpkg(layout: &Layout) -> Command {
     command.arg(format!("--root={}", layout.root().display()))
 }
 
-/// dpkg-query, in the system looked after.
+/// Returns a dpkg-query command that reads the managed system's database.
 #[must_use]
 pub(crate) fn dpkg_query(layout: &Layout) -> Command {
     program(layout, "dpkg-query").arg(format!("--admindir={}", layout.at("var/lib/dpkg").display()))
 }
 
-/// Takes the cache of our lists away, when no call follows soon: it is as large as they are.
+/// Deletes apt's binary cache of the private lists, which is as large as the lists. Call this when
+/// no further apt call follows soon.
 pub(crate) fn forget_cache(layout: &Layout) -> Result<(), AptError> {
     durable::remove(&layout.cache())
 }
 
-/// No cache files (they would be the system's, or stale), no translations; a hold is a hold.
+/// Options for every apt call: use no cache files (they would be the system's, or stale), fetch no
+/// translations, and respect holds.
 const ALWAYS: [&str; 4] = [
     "Dir::Cache::pkgcache=",
     "Dir::Cache::srcpkgcache=",

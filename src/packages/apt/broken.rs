@@ -1,4 +1,5 @@
-//! Broken sources: which ones apt's errors are about, and since when they have been broken.
+//! Tracks package sources that fail to refresh: attributes apt's errors to sources, and stores
+//! since when each source has been broken.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -18,11 +19,11 @@ const SCHEMA: u32 = 1;
 /// An error message names at most this many sources.
 const NAMED: usize = 3;
 
-/// The broken sources of one refresh.
+/// The package sources that failed during one refresh of the lists.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Broken {
     schema: u32,
-    /// By the address of the Release file's directory, or by the path of an invalid file.
+    /// Keyed by the URL of the Release file's directory, or by the path of an invalid sources file.
     sources: BTreeMap<String, Failure>,
 }
 
@@ -48,9 +49,10 @@ impl Broken {
         self.sources.contains_key(&target.base)
     }
 
-    /// Replaces the stored list. A source that was broken before keeps its time.
+    /// Replaces the stored list of broken sources. A source that was already broken keeps the time
+    /// of its first failure.
     pub fn store(&mut self, layout: &Layout) -> Result<(), AptError> {
-        // The installation disc has no updates, so nothing is missing without it.
+        // The installation disc never has updates, so its failure is not worth reporting.
         self.sources.retain(|source, _| !source.starts_with("cdrom:"));
         if self.sources.is_empty() {
             return Ok(state_file::remove(&path(layout))?);
@@ -63,7 +65,8 @@ impl Broken {
         Ok(state_file::write(&path(layout), self)?)
     }
 
-    /// The reasons and files in one sentence; `None` if no source is broken.
+    /// Returns one sentence with the broken sources' errors and files, or `None` if no source is
+    /// broken.
     pub fn summary(&self) -> Option<String> {
         let named = self.sources.values().take(NAMED);
         let mut parts: Vec<_> =
@@ -83,25 +86,25 @@ fn load(layout: &Layout) -> Broken {
     state_file::read(&path(layout), SCHEMA).ok().flatten().unwrap_or_default()
 }
 
-/// A verdict for each source that the last refresh skipped.
+/// Returns a verdict for each broken source that the last refresh skipped.
 pub(super) fn notes(layout: &Layout) -> Vec<Verdict> {
     let note = |Failure { since, entry: (file, _), why }| {
         let text = format!(
-            "a package source in {file} is broken, and updates go on without it: {why}; fix or \
-             remove it"
+            "a package source in {file} is broken, and updates continue without it: {why}; fix or remove it"
         );
         Verdict::new(Word::SourceSilent, text).since(since)
     };
     load(layout).sources.into_values().map(note).collect()
 }
 
-/// The sources that a failed `apt-get update` reports errors for, each with its lines of stderr.
+/// Returns the sources that a failed `apt-get update` reports errors for, each with its lines of
+/// stderr.
 pub(super) fn failures<'a>(
     sources: &'a [Target],
     stderr: &str,
     stdout: &str,
 ) -> Vec<(&'a Target, String)> {
-    // One address may be the beginning of another.
+    // One source's URL may be a prefix of another's, so take the longest match.
     let source_of = |line: &str| {
         let named = sources.iter().filter(|target| target.is_named_in(line));
         named.max_by_key(|target| target.base.len())
@@ -115,7 +118,8 @@ pub(super) fn failures<'a>(
     }
     found.retain(|_, (_, lines)| lines.lines().any(|line| line.starts_with("E: ")));
     if found.is_empty() {
-        // The errors may name another address, such as a mirror's. The progress names the source.
+        // The errors may name another URL, such as a mirror's. apt's progress output names the
+        // source itself.
         let progress = without_credentials(stdout);
         for (line, reason) in progress.lines().zip(progress.lines().skip(1)) {
             if let Some(target) = source_of(line).filter(|_| line.starts_with("Err:")) {

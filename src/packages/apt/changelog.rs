@@ -1,15 +1,16 @@
-//! What is new in a package of a plan: its changelog, down to the version that is installed.
+//! Reads the changelog entries that a planned package version adds to the installed version.
 
 use lockkeeper_core::packages::plan::{PackageChange, PlanId};
 use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get, program, repository};
 
-/// A package may have a long past; nobody reads more of it.
+/// A changelog can be very long, so it is truncated after about this many bytes.
 const MOST: usize = 64 * 1024;
 
-/// From the staged package itself; else from where its archive keeps changelogs. `None` when neither
-/// has one, or only a reference to another package's.
+/// Returns a package's new changelog entries, from the staged .deb or else from the repository's
+/// changelog server. Returns `None` if neither has a changelog, or only a link to another
+/// package's.
 pub async fn of(
     layout: &Layout,
     id: &PlanId,
@@ -25,7 +26,7 @@ pub async fn of(
     Ok(Some(news(&text, package.from.as_deref())).filter(|text| !text.trim().is_empty()))
 }
 
-/// The changelog in the staged archive, as Debian Policy 12.7 has it.
+/// Extracts the changelog from the staged .deb, at the paths of Debian Policy 12.7.
 async fn staged(
     layout: &Layout,
     id: &PlanId,
@@ -55,7 +56,7 @@ async fn fetched(layout: &Layout, package: &PackageChange) -> Result<Option<Stri
     Ok(Some(done.stdout).filter(|_| done.status.success()))
 }
 
-/// The entries above the one of `from`.
+/// Returns the changelog entries that are newer than the version `from`.
 fn news(text: &str, from: Option<&str>) -> String {
     let mut kept = String::new();
     for line in text.lines() {
@@ -76,7 +77,8 @@ fn news(text: &str, from: Option<&str>) -> String {
     kept
 }
 
-/// The most urgent of the entries: `low`, `medium`, `high`, `emergency` or `critical`.
+/// Returns the highest urgency among changelog entries: `low`, `medium`, `high`, `emergency` or
+/// `critical`.
 #[must_use]
 pub fn urgency(news: &str) -> Option<String> {
     let urgencies = ["critical", "emergency", "high", "medium", "low"];
@@ -111,7 +113,7 @@ web (1:2-1) unstable; urgency=critical
         assert!(found.contains("Older") && !found.contains("Oldest"), "{found}");
         assert_eq!(urgency(&found).as_deref(), Some("high"));
         assert_eq!(news(TEXT, Some("1:2-1+deb12u2")), "");
-        // An entry of the installed version need not be there.
+        // The changelog need not have an entry for the installed version.
         assert_eq!(news(TEXT, Some("1:2-1+deb12u1~x")), found);
         assert!(news(TEXT, None).contains("Oldest"));
         assert_eq!(urgency(""), None);

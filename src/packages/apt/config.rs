@@ -1,6 +1,8 @@
-//! What apt is told beside the system's configuration when it works on our own lists.
+//! Writes the apt configuration that overrides the system's while apt works on lockkeeper's private
+//! lists.
 //!
-//! It is a file, since only a file can take a list of the configuration back (`#clear`, apt.conf(5)).
+//! Command-line options are not enough, because only a file can clear a list setting (`#clear` in
+//! apt.conf(5)).
 
 use std::{fmt::Write as _, fs};
 
@@ -13,19 +15,20 @@ use super::{
     targets::Target,
 };
 
-/// Takes back what runs before a refresh, and what runs after one.
+/// apt.conf directives that disable the hooks before and after `apt-get update`.
 const NONE_BEFORE: &str = "#clear APT::Update::Pre-Invoke;\n";
 const NONE_AFTER: &str = "#clear APT::Update::Post-Invoke;\n\
                           #clear APT::Update::Post-Invoke-Success;\n";
 
-/// Writes both for a system with these sources.
+/// Writes the two apt configuration files: for the private lists with these `sources`, and for
+/// stages.
 pub(super) async fn write(layout: &Layout, sources: &[Target]) -> Result<(), AptError> {
     durable::write(&of_stage(layout), &[NONE_BEFORE, NONE_AFTER].concat())?;
     let dump = program::program(layout, "apt-config").arg("dump").output().await?;
     durable::write(&path(layout), &text(&dump, sources.iter().any(Target::has_mirrors)))
 }
 
-/// Has the hooks before a refresh not run again.
+/// Disables the `APT::Update::Pre-Invoke` hooks for the remaining attempts of this refresh.
 pub(super) fn without_hooks(layout: &Layout) -> Result<(), AptError> {
     let path = path(layout);
     let text = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
@@ -33,7 +36,8 @@ pub(super) fn without_hooks(layout: &Layout) -> Result<(), AptError> {
 }
 
 fn text(dump: &str, has_mirrors: bool) -> String {
-    // They are about the system's lists, which are left alone here, and would write beside them.
+    // The hooks after `apt-get update` are meant for the system's lists, which we do not refresh,
+    // and would write files next to them.
     let mut text = NONE_AFTER.to_owned();
     let values = dump.lines().filter_map(|line| {
         let (key, value) = line.split_once(' ')?;
@@ -45,7 +49,8 @@ fn text(dump: &str, has_mirrors: bool) -> String {
             && !name.contains("::")
             && name != "Packages"
         {
-            // What other tools have fetched with the lists (apt-file) is nothing to us.
+            // Skip the additional indexes that other tools, such as apt-file, download with the
+            // package lists.
             let _ = writeln!(text, "{key}::DefaultEnabled \"false\";");
         }
         if key == "APT::Default-Release"
@@ -55,14 +60,15 @@ fn text(dump: &str, has_mirrors: bool) -> String {
         }
     }
     if has_mirrors {
-        // apt that tries one server again and again does not come to the next.
+        // With retries, apt keeps trying one mirror and never moves on to the next.
         text.push_str("Acquire::Retries \"0\";\n");
     }
     text
 }
 
-/// A release, with the archives of its updates: they have names of their own, and who prefers a release
-/// would never see one of them. What is no plain name says exactly what it means.
+/// Extends an `APT::Default-Release` name to a pattern that also matches its `-security` and
+/// `-updates` suites, whose packages apt would otherwise never select. Returns `None` for anything
+/// but a plain name, because such a value already says exactly which suites are meant.
 fn with_updates(release: &str) -> Option<String> {
     let is_name = release.starts_with(|first: char| first.is_ascii_alphabetic())
         && release.chars().all(|letter| letter.is_ascii_alphanumeric());

@@ -1,16 +1,18 @@
-//! Where the files with our options for apt are.
+//! Paths of the apt configuration files that lockkeeper generates.
 
 use std::path::PathBuf;
 
 use lockkeeper_host::layout::Layout;
 
-/// The file; there is none before the first check.
+/// Returns the path of the apt configuration for the private lists. The file does not exist before
+/// the first update check.
 #[must_use]
 pub fn path(layout: &Layout) -> PathBuf {
     layout.state().join("apt.conf")
 }
 
-/// The same for work on a stage, which is an archive of its own: no hook is about that.
+/// Returns the path of the apt configuration for stages. It disables the hooks of `apt-get update`,
+/// which are not meant for a stage's repository.
 #[must_use]
 pub(crate) fn of_stage(layout: &Layout) -> PathBuf {
     layout.state().join("stage.conf")

@@ -1,6 +1,6 @@
-//! Debian control data: stanzas of `Field: value` lines.
+//! Parses Debian control data: stanzas of `Field: value` lines.
 
-/// The value of a field's first line, `None` when the stanza has no such field.
+/// Returns the first line of a field's value, or `None` if the stanza has no such field.
 #[must_use]
 pub fn field<'a>(stanza: &'a str, name: &str) -> Option<&'a str> {
     stanza.lines().find_map(|line| {
@@ -9,32 +9,34 @@ pub fn field<'a>(stanza: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-/// `Package`, `Architecture` and `Version` of a stanza that has all three.
+/// Returns the `Package`, `Architecture` and `Version` fields of a stanza, if it has all three.
 #[must_use]
 pub fn identity(stanza: &str) -> Option<(&str, &str, &str)> {
     Some((field(stanza, "Package")?, field(stanza, "Architecture")?, field(stanza, "Version")?))
 }
 
-/// The stanza's `Installed-Size` in bytes (the field has KiB); 0 when it does not say.
+/// Returns the stanza's `Installed-Size` converted from KiB to bytes, or 0 if the field is missing.
 #[must_use]
 pub(crate) fn installed_bytes(stanza: &str) -> u64 {
     let kib = field(stanza, "Installed-Size").and_then(|size| size.parse::<u64>().ok());
     kib.unwrap_or(0).saturating_mul(1024)
 }
 
-/// The packages a relation names: `alpha (<< 1.1), beta:any | gamma`.
+/// Returns the package names in a dependency field such as `alpha (<< 1.1), beta:any | gamma`.
 pub fn names(relation: &str) -> impl Iterator<Item = &str> {
     let words = relation.split([',', '|']).filter_map(|part| part.split_whitespace().next());
     words.map(|word| word.split([':', '(', '[']).next().unwrap_or(word))
 }
 
-/// The stanzas of a text, as `apt-cache show` prints them.
+/// Splits control data, such as the output of `apt-cache show`, into stanzas.
 pub(crate) fn stanzas(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n\n").filter(|stanza| !stanza.trim().is_empty())
 }
 
-/// The stanza of this name, architecture and version, as an archive has it. What dpkg alone knows of has
-/// no digest. Where archives do not agree on what a version is, nobody knows which of them is meant.
+/// Finds a repository's stanza for a name, architecture and version in the output of `apt-cache
+/// show`. Stanzas without a digest are ignored, because they come from dpkg's status. Returns
+/// `None` if repositories have different files for the version, because it is then unknown which
+/// one is meant.
 #[must_use]
 pub(crate) fn archived<'a>(identity_of: (&str, &str, &str), shown: &'a str) -> Option<&'a str> {
     let digest = |stanza: &str| field(stanza, "SHA256").map(str::to_ascii_lowercase);

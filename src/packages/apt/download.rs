@@ -1,4 +1,4 @@
-//! Downloads archives with apt and takes them into a plan's folder.
+//! Downloads .deb files with apt and moves them into a plan's directory.
 
 use std::{
     fs,
@@ -15,10 +15,10 @@ use super::{
     sources, variants,
 };
 
-/// Downloads each archive of a repository, at its exact version, by the private lists.
+/// Downloads the exact version of each package of a local repository, using the private lists.
 ///
-/// apt takes a file of the right size in the folder for the right one: the folder is fresh. Where
-/// some cannot be had, the others are taken all the same.
+/// The download directory is recreated first, because apt accepts any existing file of the right
+/// size. If some downloads fail, the successful ones are still moved into the repository.
 pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), AptError> {
     let dir = into.dir();
     durable::folder(&dir.join("debs"))?;
@@ -39,7 +39,7 @@ pub(super) async fn download(layout: &Layout, into: &Repository) -> Result<(), A
     let take = |package| {
         let file = downloaded_file(&files, package).ok_or_else(|| AptError::Said {
             doing: "downloading",
-            said: format!("apt-get did not leave {}", installed::exact_name(package)),
+            said: format!("apt-get did not download {}", installed::exact_name(package)),
         })?;
         take(file, &repository::deb_path(dir, package))
     };
@@ -55,12 +55,13 @@ fn failed(incoming: &Path, stderr: &str) -> AptError {
     }
     let mut said = sources::complaint(stderr);
     if said.contains("could not be authenticated") {
-        said.push_str("; their source is not signed: sign it, or say [trusted=yes] of it");
+        said.push_str("; the package source is not signed: sign it, or mark it with [trusted=yes]");
     }
     AptError::Said { doing: "downloading", said }
 }
 
-/// apt downloads as this user, who must be able to write there; without it, apt downloads as root.
+/// Makes a directory writable for `_apt`, the user that apt downloads as. Otherwise apt would
+/// download as root.
 fn give_to_sandbox(folder: &Path) -> Result<(), AptError> {
     chown(folder, node::user_id("_apt"), None).map_err(AptError::io("chown", folder))
 }
@@ -70,7 +71,7 @@ pub(super) fn files_in(folder: &Path) -> Result<Vec<PathBuf>, AptError> {
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
-/// Finds a package's file by name and size. The caller verifies its digest.
+/// Finds a package's downloaded file by name and size. The caller verifies its digest.
 fn downloaded_file<'a>(files: &'a [PathBuf], package: &PackageChange) -> Option<&'a PathBuf> {
     let start = format!("{}_", package.name);
     let labelled = files.iter().filter_map(|path| {
@@ -81,7 +82,7 @@ fn downloaded_file<'a>(files: &'a [PathBuf], package: &PackageChange) -> Option<
     variants::select_file(labelled, &package.arch)
 }
 
-/// Moves a package file to its place, owned by root.
+/// Makes root the owner of a downloaded .deb, and moves it to `destination`.
 pub(super) fn take(file: &Path, place: &Path) -> Result<(), AptError> {
     chown(file, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))

@@ -1,4 +1,5 @@
-//! The system's sources without some of their entries.
+//! Lists the system's apt sources files, and hides single files or entries from apt, so that a
+//! refresh can skip broken sources.
 
 use std::{
     collections::BTreeSet,
@@ -10,10 +11,11 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, durable, program};
 
-/// A file of sources, and the place of an entry in it: a line, or the number of a stanza.
+/// The path of a sources file, and the position of an entry in it: a line number, or a stanza
+/// number in the deb822 format.
 pub(super) type Entry = (String, usize);
 
-/// The system's files of sources: the main one first, then those of the folder.
+/// Returns the system's sources files: sources.list first, then the files in sources.list.d.
 pub(super) async fn files(layout: &Layout) -> Result<Vec<PathBuf>, AptError> {
     let keys = ["Dir::Etc::SourceList/f", "Dir::Etc::SourceParts/d"];
     let [main, parts] = program::configured(layout, keys).await?;
@@ -27,7 +29,8 @@ pub(super) async fn files(layout: &Layout) -> Result<Vec<PathBuf>, AptError> {
     Ok(files)
 }
 
-/// Hides these [`files`] of sources.list.d from apt, until the next refresh.
+/// Hides these files of sources.list.d from apt until the next refresh. The paths come from
+/// [`list_sources_files`].
 pub(super) async fn leave_out_files(layout: &Layout, files: &[PathBuf]) -> Result<(), AptError> {
     if layout.valid_sources().exists() {
         return files.iter().try_for_each(|link| durable::remove(link));
@@ -37,7 +40,8 @@ pub(super) async fn leave_out_files(layout: &Layout, files: &[PathBuf]) -> Resul
     durable::link_files(&parts, &layout.valid_sources(), is_valid)
 }
 
-/// The name under which the admin knows one of the [`files`], which may be our link or copy.
+/// Returns the name under which the administrator knows a sources file, which may be lockkeeper's
+/// link to it or copy of it.
 pub(super) fn original_name(layout: &Layout, file: &Path) -> String {
     if file == layout.sources() {
         return "sources.list or the channel's release".to_owned();
@@ -46,7 +50,8 @@ pub(super) fn original_name(layout: &Layout, file: &Path) -> String {
     target.as_deref().unwrap_or(file).display().to_string()
 }
 
-/// Has apt see the system's sources without these entries. The lists of what it does not see stay.
+/// Makes an apt command use copies of the system's sources that lack the `skipped` entries. apt
+/// keeps the package lists of those entries.
 pub(super) async fn without(
     layout: &Layout,
     drop: &BTreeSet<Entry>,
@@ -69,7 +74,7 @@ pub(super) async fn without(
         } else {
             (without_lines(&text, &places), "list")
         };
-        // An address may have a password in it.
+        // A source's URL may contain a password.
         durable::write_secret(&parts.join(format!("{number:04}.{end}")), &text)?;
     }
     Ok(command
@@ -78,7 +83,7 @@ pub(super) async fn without(
         .args(["-o", "APT::Get::List-Cleanup=false"]))
 }
 
-/// Takes away what [`without`] has written.
+/// Deletes the copies of the sources files that [`without_entries`] has written.
 pub(super) fn forget(layout: &Layout) -> Result<(), AptError> {
     durable::remove(&folder(layout))
 }
@@ -92,7 +97,8 @@ fn without_lines(text: &str, drop: &BTreeSet<usize>) -> String {
     kept.flat_map(|(_, line)| [line, "\n"]).collect()
 }
 
-/// Stanzas are counted from one; comments alone are none.
+/// Removes stanzas from a deb822 sources file. Stanzas are numbered from 1, and a block of only
+/// comments does not count.
 fn without_stanzas(text: &str, drop: &BTreeSet<usize>) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     let stanzas = lines.split(|line| line.trim().is_empty()).filter(|stanza| !stanza.is_empty());

@@ -1,10 +1,11 @@
-//! What went wrong in a transaction, as apt and dpkg say it, and which packages are to blame.
+//! Extracts the errors from the log of a failed apt or dpkg run, and finds the packages that caused
+//! them.
 
 use std::collections::BTreeSet;
 
 use lockkeeper_core::cycle::reason;
 
-/// What concerns the machine, whichever package met it first.
+/// Errors that are caused by the machine, and not by the package that happened to hit them first.
 const OF_THE_MACHINE: &[&str] = &[
     "No space left on device",
     "Read-only file system",
@@ -14,11 +15,12 @@ const OF_THE_MACHINE: &[&str] = &[
     "Disk quota exceeded",
 ];
 
-/// The part of a reason that is spent on the errors in the log.
+/// How many bytes of a failure reason may be used for errors quoted from the log.
 const ERRORS_BYTES: usize = 400;
 
-/// The first errors of apt and dpkg: `E:` lines, and dpkg's errors with the line that explains them. A script or a
-/// hook of apt's that failed is quoted. Packages that only wait for a failed one are left out.
+/// Summarizes the first errors in a log: apt's `E:` lines, and dpkg's errors with their
+/// explanation. The output of a failed maintainer script or apt hook is quoted. Packages that only
+/// wait for a failed dependency are omitted.
 pub(super) fn reasons(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     let (mut errors, mut consequences, mut packages) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -53,18 +55,19 @@ fn is_consequence(explanation: &str) -> bool {
     explanation.starts_with("dependency problems") || explanation.starts_with("triggers looping")
 }
 
-/// Whether a maintainer script was ended with kill(1), as administrators do when it hangs.
+/// Returns whether a maintainer script was ended with kill(1), as administrators do when it hangs.
 pub(super) fn script_was_killed(log: &str) -> bool {
     let signals = ["killed by signal (Terminated)", "killed by signal (Killed)"];
     log.lines()
         .any(|line| line.contains("script") && signals.iter().any(|signal| line.contains(signal)))
 }
 
-/// How apt begins to say that one of its hooks has failed.
+/// Prefixes of the errors with which apt reports a failed hook.
 const HOOKS: [&str; 2] = ["Problem executing scripts ", "Failure running script "];
 
-/// The names of the packages that failed by themselves, each with what dpkg said. Nobody is to blame where
-/// the machine is, nor for what another package has not done.
+/// Returns the packages that caused their own failure, each with dpkg's explanation. Packages that
+/// failed because of a dependency are omitted, and no package is blamed for a machine error such as
+/// a full disk.
 pub(super) fn blamed(log: &str) -> Vec<(String, String)> {
     if OF_THE_MACHINE.iter().any(|text| log.contains(text)) {
         return Vec::new();
@@ -83,7 +86,8 @@ pub(super) fn blamed(log: &str) -> Vec<(String, String)> {
     blamed
 }
 
-/// `web` of `package web:amd64 (--configure):` and of `archive /stage/web_1.0_all.deb (--unpack):`.
+/// Extracts `web` from dpkg's `package web:amd64 (--configure):` or `archive /stage/web_1.0_all.deb
+/// (--unpack):`.
 fn package(text: &str) -> Option<&str> {
     let (kind, rest) = text.split_once(' ')?;
     let (what, _) = rest.split_once(" (--")?;
@@ -95,7 +99,8 @@ fn package(text: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }
 
-/// What stands below the error of dpkg's in this line; and what the script had said, where it was one.
+/// Returns the explanation below dpkg's error in `lines[index]`. If a maintainer script failed, its
+/// output is appended.
 fn explanation(lines: &[&str], at: usize) -> String {
     let below = lines.get(at + 1).copied().filter(|next| next.starts_with(' ')).unwrap_or_default();
     quoting(
@@ -108,7 +113,8 @@ fn quoting(text: &str, quote: &str) -> String {
     if quote.is_empty() { text.to_owned() } else { format!("{text}: {quote}") }
 }
 
-/// How lines of dpkg's and apt's own begin.
+/// Prefixes of the log lines that dpkg and apt print themselves, as opposed to the output of
+/// scripts.
 const OWN: [&str; 12] = [
     "(Reading database",
     "Selecting previously",
@@ -124,10 +130,10 @@ const OWN: [&str; 12] = [
     "W: ",
 ];
 
-/// How apt begins a line for `super::progress`.
+/// Prefixes of apt's progress lines, which `super::progress` parses.
 const PROGRESS: [&str; 4] = ["dlstatus:", "pmstatus:", "pmerror:", "pmconffile:"];
 
-/// The error of the script or hook whose output is at the end of `lines`.
+/// Returns the error message of the script or hook whose output is at the end of `lines`.
 fn quote(lines: &[&str]) -> String {
     let starts_with =
         |line: &str, starts: &[&str]| starts.iter().any(|start| line.starts_with(start));

@@ -1,17 +1,18 @@
-//! Debian's flag file: has a package asked for a reboot?
+//! Reads Debian's flag file `/run/reboot-required`, with which packages request a reboot.
 
 use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use lockkeeper_core::{reboot::reason::Reason, workloads::health::Evidence};
 use lockkeeper_host::layout::Layout;
 
-/// `/run/reboot-required`, and who asks in it.
+/// Returns whether `/run/reboot-required` exists, and which packages have requested the reboot.
 #[must_use]
 pub fn evidence(layout: &Layout) -> Evidence {
     flag(&layout.at("run"))
 }
 
-/// `/run/reboot-required`, and the packages that ask for it (a name may be there several times).
+/// Reads `reboot-required` and `reboot-required.pkgs` in the directory `run`. A package may be
+/// listed several times.
 fn flag(run: &Path) -> Evidence {
     match run.join("reboot-required").try_exists() {
         Ok(false) => return Evidence::No,
@@ -26,8 +27,8 @@ fn flag(run: &Path) -> Evidence {
     Evidence::Yes { reasons: requested(&packages) }
 }
 
-/// The flag as it lies there: what is written later, even with the same words, is another one. `None`
-/// where there is none, or where it cannot be read.
+/// Returns a fingerprint of the reboot flag files, which changes whenever they are rewritten, even
+/// with the same content. Returns `None` if they are missing or unreadable.
 #[must_use]
 pub fn fingerprint(layout: &Layout) -> Option<String> {
     fingerprint_in(&layout.at("run"))

@@ -1,7 +1,9 @@
-//! Hiding versions from apt's resolver, without touching the system's own preferences.
+//! Hides package versions from apt's resolver with private pins, without changing the system's
+//! preferences.
 //!
-//! `apt_preferences(5)`: of two pins for one version, the one that is read first counts, and the main
-//! file is read before the folder. So ours is the main file, and the system's own are behind it.
+//! If two pins match a version, apt uses the first one, and it reads the main preferences file
+//! before preferences.d (`apt_preferences(5)`). So lockkeeper's pins become the main file, and the
+//! system's files are linked into a private preferences.d.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +17,8 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, durable, program, status};
 
-/// Versions that apt must not see as candidates, and packages that it must leave as they are.
+/// Constraints for apt's resolver: versions that it must not select, packages that it must leave
+/// unchanged, and versions that it must prefer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hidden {
     versions: BTreeSet<(String, String, String)>,
@@ -24,22 +27,21 @@ pub struct Hidden {
 }
 
 impl Hidden {
-    /// Hides this version; whether it was not hidden before.
+    /// Hides a package version from apt. Returns `false` if it was already hidden.
     pub fn add(&mut self, name: &str, arch: &str, version: &str) -> bool {
         self.versions.insert((name.to_owned(), arch.to_owned(), version.to_owned()))
     }
 
-    /// Has this version replace whichever is installed, also a newer one.
+    /// Pins a version so that it replaces the installed one, even if that is a downgrade.
     pub(crate) fn prefer(&mut self, name: &str, arch: &str, version: &str) {
         self.preferred.insert((name.to_owned(), arch.to_owned(), version.to_owned()));
     }
 
-    /// Has an installed package stay as it is; whether that is new.
+    /// Makes apt treat an installed package as held. Returns `false` if it was already held here.
     pub fn fix(&mut self, name: &str, arch: &str) -> bool {
         self.fixed.insert((name.to_owned(), arch.to_owned()))
     }
 
-    /// Whether nothing is hidden.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty() && self.fixed.is_empty() && self.preferred.is_empty()
@@ -50,7 +52,7 @@ impl Hidden {
         let never = self.versions.iter().map(|package| (package, -1));
         let always = self.preferred.iter().map(|package| (package, 1001));
         for ((name, arch, version), priority) in never.chain(always) {
-            // apt does not know `name:all` here.
+            // apt does not accept `name:all` in a preferences file.
             let arch = if arch == "all" { String::new() } else { format!(":{arch}") };
             let _ = write!(
                 text,
@@ -61,7 +63,8 @@ impl Hidden {
     }
 }
 
-/// Writes the preferences that hide, beside links to the system's own.
+/// Writes the constraints as a private preferences file and a copy of dpkg's status, and links the
+/// system's preferences next to them.
 pub async fn write(layout: &Layout, hidden: &Hidden) -> Result<(), AptError> {
     let dir = layout.hidden();
     durable::fresh_folder(&dir)?;
@@ -75,7 +78,8 @@ pub async fn write(layout: &Layout, hidden: &Hidden) -> Result<(), AptError> {
         durable::write(&status(layout), &status::holding(layout, is_fixed)?)?;
     }
     let (file, folder) = own(layout).await?;
-    // Before any letter or digit, as apt reads the main file before the others.
+    // The dashes sort before any letter or digit, so the system's main file is still read before
+    // its other files.
     link(&file, &parts.join("--preferences"))?;
     let Ok(entries) = fs::read_dir(&folder) else { return Ok(()) };
     for entry in entries.flatten() {
@@ -84,7 +88,7 @@ pub async fn write(layout: &Layout, hidden: &Hidden) -> Result<(), AptError> {
     Ok(())
 }
 
-/// `command` with what is hidden out of its sight.
+/// Makes an apt command use the private pins, so that it ignores the hidden versions.
 #[must_use]
 pub fn from(layout: &Layout, command: Command) -> Command {
     let dir = layout.hidden();
@@ -95,7 +99,8 @@ pub fn from(layout: &Layout, command: Command) -> Command {
         .arg(format!("Dir::Etc::PreferencesParts={}", dir.join("parts").display()))
 }
 
-/// The same, and with what is to stay as it is on hold.
+/// Makes an apt command use the private pins, and the copy of dpkg's status with the additional
+/// holds.
 #[must_use]
 pub fn fixed(layout: &Layout, command: Command) -> Command {
     let command = from(layout, command);
@@ -110,7 +115,7 @@ fn status(layout: &Layout) -> PathBuf {
     layout.hidden().join("status")
 }
 
-/// Where the system's own preferences are: a file and a folder.
+/// Returns the paths of the system's apt preferences file and of its preferences.d directory.
 pub(super) async fn own(layout: &Layout) -> Result<(PathBuf, PathBuf), AptError> {
     let keys = ["Dir::Etc::Preferences/f", "Dir::Etc::PreferencesParts/d"];
     Ok(program::configured(layout, keys).await?.into())

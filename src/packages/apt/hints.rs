@@ -1,5 +1,5 @@
-//! What stands behind complaints of apt's that name no cause: a key that its own user cannot read, an archive
-//! that two files name.
+//! Finds the cause of apt errors that do not name one: a signing key that the user `_apt` cannot
+//! read, or a repository that is listed in two sources files.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -7,7 +7,7 @@ use lockkeeper_host::{layout::Layout, node, readable};
 
 use super::{AptError, entries, program, targets};
 
-/// How the different versions of apt say that they have no key.
+/// The messages with which different versions of apt report a missing signing key.
 const NO_KEY: [&str; 5] = [
     "NO_PUBKEY",
     "Missing key",
@@ -16,7 +16,7 @@ const NO_KEY: [&str; 5] = [
     "No good signature",
 ];
 
-/// A sentence for each thing that can be fixed.
+/// Returns one sentence for each fixable cause of the apt errors in `stderr`.
 pub(super) async fn about(layout: &Layout, said: &str) -> Vec<String> {
     let found = if NO_KEY.iter().any(|words| said.contains(words)) {
         unreadable_keys(layout).await
@@ -28,10 +28,11 @@ pub(super) async fn about(layout: &Layout, said: &str) -> Vec<String> {
     found.unwrap_or_default()
 }
 
-/// apt checks signatures as its user `_apt`.
+/// Returns a hint for each keyring that is unreadable for `_apt`, the user that apt verifies
+/// signatures as.
 async fn unreadable_keys(layout: &Layout) -> Result<Vec<String>, AptError> {
     let [folder] = program::configured(layout, ["Dir::Etc::TrustedParts/d"]).await?;
-    // apt 3 does not know the old file any more.
+    // apt 3 no longer has the setting for the legacy trusted.gpg file.
     let file = program::configured(layout, ["Dir::Etc::Trusted/f"]).await.ok();
     let trusted = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut keyrings: BTreeSet<PathBuf> = trusted.chain(file.into_iter().flatten()).collect();
@@ -51,19 +52,21 @@ async fn unreadable_keys(layout: &Layout) -> Result<Vec<String>, AptError> {
     Ok(keyrings.iter().filter(is_key).filter_map(hint).collect())
 }
 
-/// The archive that is named with different keys.
+/// Returns the URL of the repository that apt reports as listed twice with conflicting options,
+/// such as different keys.
 fn conflict(said: &str) -> Option<&str> {
     let (_, rest) = said.split_once("Conflicting values set for option ")?;
     rest.split_once("regarding source ")?.1.split_whitespace().next()
 }
 
-/// The files of sources, among `files`, that apt refuses to read with these errors.
+/// Returns the sources files among `files` that apt rejects with these errors.
 pub(super) fn invalid_files(files: &[PathBuf], errors: &str) -> Vec<PathBuf> {
     let conflict = conflict(errors).map(|uri| uri.trim_end_matches('/'));
     let is_invalid = |file: &&PathBuf| {
         let Some(uri) = conflict else {
             let mut lines = errors.lines().filter(|line| line.starts_with("E: "));
-            // The path of sources.list is the beginning of those in sources.list.d.
+            // Match the spaces too, because the path of sources.list is a prefix of the paths in
+            // sources.list.d.
             return lines.any(|line| format!("{line} ").contains(&format!(" {} ", file.display())));
         };
         let text = fs::read_to_string(file).unwrap_or_default();
@@ -77,6 +80,6 @@ async fn twice(layout: &Layout, uri: &str, errors: &str) -> Result<Vec<String>, 
     let uri = targets::without_credentials(uri.trim_end_matches('/'));
     let files = invalid_files(&entries::files(layout).await?, errors);
     let files: Vec<_> = files.iter().map(|file| entries::original_name(layout, file)).collect();
-    let text = format!("{uri} is in {}: leave it in one of them", files.join(" and in "));
+    let text = format!("{uri} is listed in {}: keep it in only one of them", files.join(" and in "));
     Ok(if files.len() > 1 { vec![text] } else { Vec::new() })
 }

@@ -1,5 +1,5 @@
-//! apt's hooks around dpkg (`DPkg::Pre-Invoke` and `DPkg::Post-Invoke` of apt.conf(5)), where dpkg is called without
-//! apt: they open a /usr that is mounted read-only, or keep a history of /etc.
+//! Runs apt's `DPkg::Pre-Invoke` and `DPkg::Post-Invoke` hooks (apt.conf(5)) when lockkeeper calls
+//! dpkg without apt. Such hooks remount a read-only /usr, or commit changes in /etc.
 
 use std::{fs::File, path::Path, process::ExitStatus};
 
@@ -8,8 +8,8 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, program};
 
-/// The configured hooks. Their output goes into the log, and their failure stops nothing: what they surround
-/// here has begun already, and must be finished.
+/// The dpkg hooks in apt's configuration. Their output goes to the log. A failing hook does not
+/// abort anything, because the surrounding transaction has already begun and must be finished.
 pub(super) struct Hooks(String);
 
 impl Hooks {
@@ -17,8 +17,8 @@ impl Hooks {
         let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
         let known = program::program(layout, "apt-config").args(dump).output().await;
         Self(known.unwrap_or_else(|error| {
-            // The rollback does not need apt.
-            tracing::warn!("apt's hooks are not known: {}", chain(&error));
+            // A rollback must work even if apt is broken, so continue without hooks.
+            tracing::warn!("cannot read apt's hooks, continuing without them: {}", chain(&error));
             String::new()
         }))
     }
@@ -32,7 +32,7 @@ impl Hooks {
     }
 }
 
-/// Runs a dpkg that changes packages, between the hooks.
+/// Runs a dpkg command that changes packages, with apt's hooks before and after it.
 pub(super) async fn around(
     layout: &Layout,
     dpkg: Command,
@@ -45,23 +45,24 @@ pub(super) async fn around(
     Ok(status)
 }
 
-/// They are lines for a shell.
+/// Runs all hooks of one kind. Each hook is a shell command line.
 async fn run(layout: &Layout, known: &str, kind: &str, log: &File) -> Result<(), AptError> {
     for line in lines(known, kind) {
         let hook = program::program(layout, "sh").args(["-c", line]).current_dir(Path::new("/tmp"));
         let status = hook.run_apart(log).await?;
         if !status.success() {
-            tracing::warn!(%status, "{kind} `{line}` did not succeed");
+            tracing::warn!(%status, "apt hook {kind} `{line}` failed");
         }
     }
     Ok(())
 }
 
-/// `DPkg::Pre-Invoke:: mount -o remount,rw /usr`, a line each.
+/// Returns the hook commands of one kind from `apt-config dump` lines such as `DPkg::Pre-Invoke::
+/// mount -o remount,rw /usr`.
 fn lines<'a>(known: &'a str, kind: &str) -> impl Iterator<Item = &'a str> {
     known.lines().filter_map(move |line| {
         let (name, value) = line.split_once(' ')?;
-        // A hook may have a name of its own.
+        // Compare only the prefix, because a hook's key may end in a name of its own.
         name.get(..kind.len())?.eq_ignore_ascii_case(kind).then_some(value)
     })
 }

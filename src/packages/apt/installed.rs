@@ -1,4 +1,4 @@
-//! What dpkg says is installed, and what a plan still lacks.
+//! Queries dpkg for the installed packages, and compares them with a plan.
 
 use std::{collections::BTreeMap, fs};
 
@@ -14,49 +14,48 @@ use crate::Expected;
 const FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
                       ${db:Status-Eflag}\t${Installed-Size}\n";
 
-/// One package dpkg knows of.
+/// A package in dpkg's database, in any state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installed {
-    /// Package, without architecture.
+    /// The package name, without architecture.
     pub name: String,
-    /// Debian architecture.
     pub arch: String,
-    /// Version, installed or half installed.
+    /// The version that is fully or partly installed.
     pub version: String,
-    /// dpkg's word: `installed`, `half-configured`, `config-files`, …
+    /// dpkg's package state: `installed`, `half-configured`, `config-files`, …
     pub status: String,
-    /// dpkg wants it unpacked again.
+    /// Whether dpkg requires the package to be unpacked again (`reinstreq`).
     pub reinstall: bool,
-    /// Bytes on disk, as the package says.
+    /// The package's `Installed-Size`, in bytes.
     pub bytes: u64,
 }
 
 impl Installed {
-    /// Unpacked and configured, nothing left to do.
+    /// Returns whether the package is fully unpacked and configured.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.status == "installed" && !self.reinstall
     }
 
-    /// Does apt mean it by `name` or `name:arch`?
+    /// Returns whether apt's `name` or `name:arch` refers to this package.
     #[must_use]
     pub(crate) fn is_called(&self, name: &str) -> bool {
         simulation::calls(name, &self.name, &self.arch)
     }
 
-    /// Nothing of it is there but configuration files.
+    /// Returns whether the package is not installed, apart from any remaining configuration files.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         matches!(self.status.as_str(), "not-installed" | "config-files")
     }
 
-    /// Neither complete nor gone.
+    /// Returns whether the package is neither fully installed nor fully removed.
     #[must_use]
     pub(crate) fn is_broken(&self) -> bool {
         !self.is_complete() && !self.is_gone()
     }
 
-    /// `alpha 1.1 is half-configured`
+    /// Describes the package's state, for example `alpha 1.1 is half-configured`.
     #[must_use]
     pub fn sentence(&self) -> String {
         let state = if self.reinstall { "damaged" } else { &self.status };
@@ -64,22 +63,23 @@ impl Installed {
     }
 }
 
-/// All packages dpkg knows of.
+/// Returns all packages in dpkg's database.
 pub async fn query(layout: &Layout) -> Result<Vec<Installed>, AptError> {
     parse(&apt_get::dpkg_query(layout).args(["-W", "-f", FORMAT]).output().await?)
 }
 
-/// The version of each complete package, by `name:arch`; an error when one is broken.
+/// Returns the version of each installed package, keyed by `name:arch`. Fails if a package is
+/// broken.
 pub async fn versions(layout: &Layout) -> Result<BTreeMap<String, String>, AptError> {
     let installed = query(layout).await?;
     if let Some(broken) = installed.iter().find(|package| package.is_broken()) {
-        return Err(AptError::Said { doing: "listing what is installed", said: broken.sentence() });
+        return Err(AptError::Said { doing: "listing the installed packages", said: broken.sentence() });
     }
     let complete = installed.into_iter().filter(Installed::is_complete);
     Ok(complete.map(|p| (format!("{}:{}", p.name, p.arch), p.version)).collect())
 }
 
-/// `name:arch` of the packages the admin holds.
+/// Returns the `name:arch` of each package that is on hold.
 pub async fn held(layout: &Layout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${db:Status-Want}\n";
     let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
@@ -87,7 +87,7 @@ pub async fn held(layout: &Layout) -> Result<Vec<String>, AptError> {
     Ok(held.map(str::to_owned).collect())
 }
 
-/// `name:arch` of the packages that say of themselves that the system cannot do without them.
+/// Returns the `name:arch` of each package that is marked `Essential` or `Protected`.
 pub async fn essential(layout: &Layout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${Essential}\t${Protected}\n";
     let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
@@ -98,14 +98,14 @@ pub async fn essential(layout: &Layout) -> Result<Vec<String>, AptError> {
     Ok(essential.collect())
 }
 
-/// The installed package that apt calls `name` or `name:arch`. Without an architecture the first is
-/// meant: dpkg lists its own first.
+/// Finds the installed package that apt calls `name` or `name:arch`. Without an architecture the
+/// first match is returned, because dpkg lists the native architecture first.
 #[must_use]
 pub fn named<'a>(installed: &'a [Installed], name: &str) -> Option<&'a Installed> {
     installed.iter().find(|p| p.is_called(name) && p.status != "config-files")
 }
 
-/// Reads lines of [`FORMAT`].
+/// Parses the output of dpkg-query in [`QUERY_FORMAT`].
 pub fn parse(text: &str) -> Result<Vec<Installed>, AptError> {
     text.lines()
         .map(|line| {
@@ -128,29 +128,32 @@ fn package(line: &str) -> Option<Installed> {
     })
 }
 
-/// What dpkg has of a package of a plan.
+/// Finds dpkg's entry for a package of a plan, in any version and state.
 #[must_use]
 pub fn find<'a>(installed: &'a [Installed], wanted: &PackageChange) -> Option<&'a Installed> {
     let same_name = || installed.iter().filter(|p| p.name == wanted.name);
     same_name().find(|p| p.arch == wanted.arch).or_else(|| {
-        // A package may change between `all` and an architecture.
+        // A package may change between `all` and a specific architecture from one version to the
+        // next.
         same_name().find(|p| p.arch == "all" || wanted.arch == "all")
     })
 }
 
-/// Is this package of a plan installed and configured, at exactly its version?
+/// Returns whether a package is installed and configured at exactly the planned version.
 #[must_use]
 pub(crate) fn is_done(installed: &[Installed], wanted: &PackageChange) -> bool {
     find(installed, wanted).is_some_and(|have| have.is_complete() && have.version == wanted.to)
 }
 
-/// Is this package of a plan there at its version, in whatever state?
+/// Returns whether a package is present at the planned version, even if it is only partly
+/// installed.
 #[must_use]
 pub(crate) fn is_at(installed: &[Installed], wanted: &PackageChange) -> bool {
     find(installed, wanted).is_some_and(|have| !have.is_gone() && have.version == wanted.to)
 }
 
-/// What dpkg keeps of an installed package beside its record: its `list` of files, a script.
+/// Reads a package's file in /var/lib/dpkg/info. `kind` is the extension, such as `list` or
+/// `postinst`.
 #[must_use]
 pub fn info(layout: &Layout, name: &str, arch: &str, kind: &str) -> Option<String> {
     let files = [format!("{name}.{kind}"), format!("{name}:{arch}.{kind}")];
@@ -158,7 +161,8 @@ pub fn info(layout: &Layout, name: &str, arch: &str, kind: &str) -> Option<Strin
     files.iter().find_map(read).map(|text| String::from_utf8_lossy(&text).into_owned())
 }
 
-/// What the node lacks of a plan, one sentence a package; empty = fully installed.
+/// Describes each change of a plan that has not been applied, one sentence per package. The result
+/// is empty if the plan is fully installed.
 #[must_use]
 pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
     let lack = |wanted: &PackageChange| match find(installed, wanted) {
@@ -176,9 +180,10 @@ pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
     plan.packages.iter().filter_map(lack).chain(plan.removes.iter().filter_map(stays)).collect()
 }
 
-/// What is wrong with the packages of a plan that was installed, or tried: empty when each is complete at the
-/// plan's version or a newer one (an admin may have fixed it forwards); if `expected` allows, also when
-/// all are complete at what they were before.
+/// Describes the problems of a plan's packages after an attempt to install it. There are none if
+/// each package is fully installed at the planned version or a newer one (an administrator may have
+/// fixed it by upgrading). If `expected` allows a rollback, there are also none if all packages are
+/// back at their previous versions.
 #[must_use]
 pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
     let complete = |wanted: &PackageChange| find(installed, wanted).filter(|p| p.is_complete());
@@ -197,19 +202,20 @@ pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec
     }
     let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
     let mut problems = Plan::new(rest).map_or_else(Vec::new, |rest| lacks(&rest, installed));
-    // What was removed may have been installed again since.
+    // A removed package may have been reinstalled since, so it only counts as a problem if it is
+    // broken.
     let half = plan.removes.iter().filter_map(|going| there(installed, going));
     problems.extend(half.filter(|have| have.is_broken()).map(Installed::sentence));
     problems
 }
 
-/// `name:arch=version`, which apt takes for one package and no other.
+/// Returns `name:arch=version`, which identifies exactly one package to apt.
 #[must_use]
 pub(crate) fn exact_name(package: &PackageChange) -> String {
     format!("{}:{}={}", package.name, package.arch, package.to)
 }
 
-/// What dpkg has of a package that goes, unless it has gone.
+/// Finds dpkg's entry for a package that a plan removes, if the package is still present.
 #[must_use]
 pub fn there<'a>(installed: &'a [Installed], going: &Removal) -> Option<&'a Installed> {
     let is_it = |have: &&Installed| (&have.name, &have.arch) == (&going.name, &going.arch);

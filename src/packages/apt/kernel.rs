@@ -1,4 +1,5 @@
-//! Compares the running kernel with those that dpkg has installed.
+//! Detects a pending kernel update by comparing the running kernel with the kernels that dpkg has
+//! installed.
 
 use lockkeeper_boot::boot_loader;
 use lockkeeper_core::workloads::health::Evidence;
@@ -7,7 +8,8 @@ use lockkeeper_host::{boot::is_container, layout::Layout};
 use super::installed;
 use crate::kernel::{in_boot, judge, running};
 
-/// Is a kernel installed that is newer than the running one? Containers run their host's: `No`.
+/// Returns whether an installed kernel is newer than the running one. Always `No` in a container,
+/// which runs its host's kernel.
 pub async fn evidence(layout: &Layout) -> Evidence {
     if is_container(layout) {
         return Evidence::No;

@@ -1,8 +1,8 @@
-//! Waiting for other package managers.
+//! Waits for other package managers and locks them out.
 //!
-//! `daily_lock` is what apt-daily's own timers take around all they do; we hold it while we work.
-//! Any user can lock that file, so we go on without it unless root holds it.
-//! dpkg's locks are taken by apt itself: of those we only wait until they are free.
+//! apt-daily's timers hold the file `daily_lock` during all their work, and so does lockkeeper. Any
+//! user can lock that file, so lockkeeper proceeds without it unless root holds it. apt takes
+//! dpkg's locks itself, so lockkeeper only waits until they are free.
 
 use std::{fs::File, path::PathBuf, time::Duration};
 
@@ -14,11 +14,13 @@ use crate::locks::{LockHolder, is_free, open, who_holds};
 
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Held while we work; released when dropped.
+/// A guard for apt's `daily_lock`, which keeps apt-daily from running. The lock is released on
+/// drop.
 #[derive(Debug)]
 pub(crate) struct DailyLock(#[allow(dead_code)] File);
 
-/// Takes the daily lock, and waits until dpkg's locks are free; for `limit` in all.
+/// Takes apt's daily lock and waits until dpkg's locks are free. Returns the holder of a lock that
+/// is still busy after `timeout`.
 pub async fn take(
     layout: &Layout,
     limit: Duration,
@@ -32,13 +34,13 @@ pub async fn take(
     Ok(wait(limit, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
 }
 
-/// Waits until nobody has dpkg's locks, for `limit` at most; answers with who has one then. For whoever has the
-/// daily lock already.
+/// Waits until dpkg's locks are free, for callers that already hold the daily lock. Returns the
+/// holder of a lock that is still busy after `timeout`.
 pub async fn free(layout: &Layout, limit: Duration) -> Result<Option<LockHolder>, AptError> {
     wait(limit, || of_dpkg(layout)).await
 }
 
-/// The lock of dpkg's that somebody has.
+/// Returns the path of a dpkg lock that is currently held, if there is one.
 fn of_dpkg(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
     for path in ["var/lib/dpkg/lock-frontend", "var/lib/dpkg/lock"].map(|path| layout.at(path)) {
         if !is_free(&path)? {
@@ -48,7 +50,8 @@ fn of_dpkg(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
     Ok(None)
 }
 
-/// Waits until no lock is `busy`, for `limit` at most.
+/// Polls until `busy` finds no held lock. Returns the holder of a lock that is still busy after
+/// `timeout`.
 async fn wait(
     limit: Duration,
     busy: impl Fn() -> Result<Option<PathBuf>, AptError>,
@@ -63,12 +66,13 @@ async fn wait(
     Ok(None)
 }
 
-/// dpkg's own lock for those who call it, held until dropped. A dpkg is told with the environment
-/// variable `DPKG_FRONTEND_LOCKED` that its caller has it.
+/// A guard for dpkg's frontend lock, which is released on drop. While it is held, dpkg must be run
+/// with the environment variable `DPKG_FRONTEND_LOCKED`.
 #[derive(Debug)]
 pub(crate) struct FrontendLock(#[allow(dead_code)] File);
 
-/// Takes the lock of dpkg's callers; `None` when others keep it for longer than `limit`.
+/// Takes dpkg's frontend lock. Returns `None` if another process holds it for longer than
+/// `timeout`.
 pub(crate) async fn frontend(
     layout: &Layout,
     limit: Duration,

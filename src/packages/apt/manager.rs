@@ -1,4 +1,4 @@
-//! apt and dpkg as the package manager of a system.
+//! Implements the `PackageManager` trait for apt and dpkg.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -23,20 +23,20 @@ use crate::{
     database::Database, microcode, snapshot,
 };
 
-/// apt and dpkg, and the system they look after.
+/// The package manager of a Debian-based system: apt with dpkg.
 #[derive(Debug)]
 pub struct Apt<'l> {
     layout: &'l Layout,
 }
 
 impl<'l> Apt<'l> {
-    /// Those of a system.
     #[must_use]
     pub fn new(layout: &'l Layout) -> Self {
         Self { layout }
     }
 
-    /// What was asked of apt's lists; the cache of them has served.
+    /// Awaits an operation on the private lists, then deletes apt's cache of them, even if the
+    /// operation failed.
     async fn forgetting<T>(
         &self,
         answer: impl Future<Output = Result<T, AptError>>,
@@ -161,7 +161,8 @@ impl PackageManager for Apt<'_> {
 
 async fn check(layout: &Layout, wish: &Wanted) -> Result<Resolved, AptError> {
     let mut rules = wish.rules(layout)?;
-    // With a channel, the release alone decides which versions are on offer.
+    // With a channel, the release alone decides which versions are available, so soaking packages
+    // are not saved.
     let store = if let (Some((_, ripe)), None) = (&wish.canary, &wish.release) {
         rules.saved_below = Some(format!("file:{}/", layout.soaking().display()));
         Some(soaking::Store::open(layout, ripe, &wish.packages.origins).await?)

@@ -1,13 +1,14 @@
-//! Debian packages: what to install, an exact stage of it, and the transaction that installs it.
+//! The apt and dpkg backend: selects updates, stages them, installs them and rolls them back.
 //!
-//! apt-get and dpkg are run as programs (libapt changes its name with each release, and would keep
-//! its memory in ours). Three rules come from how they behave:
+//! apt-get and dpkg are run as child processes, because libapt changes its soname with each release
+//! and would keep its memory in our process. Three rules follow from their behaviour:
 //!
-//! - The lists of a check are our own; nobody's lock is taken.
-//! - apt does not hash a .deb that already lies in its cache. So a stage is a private repository
-//!   whose index we write ourselves: then apt hashes every file when it applies, needs no network,
-//!   keeps holds and auto marks, and never removes a package.
-//! - Exit codes lie (`dpkg --audit`, `apt-get check`); what counts is dpkg's own record afterwards.
+//! - Update checks use lockkeeper's private package lists, and take none of the system's locks.
+//! - apt does not hash a .deb that is already in its cache. So a stage is a private repository with
+//!   an index that lockkeeper writes. apt then hashes every file during the installation, needs no
+//!   network, keeps holds and auto marks, and removes no package outside the plan.
+//! - Exit codes are unreliable (`dpkg --audit`, `apt-get check`), so success is judged by dpkg's
+//!   database afterwards.
 
 mod accepted;
 pub mod apt_get;

@@ -1,7 +1,8 @@
-//! Kernels that apt calls needless: finding and removing them.
+//! Finds and removes old kernels that apt considers no longer needed.
 //!
-//! apt spares the running one and the newest two (`APT::NeverAutoRemove`, `APT::VersionedKernelPackages`),
-//! whatever was installed by hand, and what something else needs. That is where it begins here, too.
+//! The candidates come from `apt-get autoremove`. It spares the running kernel and the newest two
+//! (`APT::NeverAutoRemove`, `APT::VersionedKernelPackages`), manually installed kernels, and
+//! kernels that another package depends on.
 
 use std::{fs, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{kernel, kernels::Kernels, log::Log};
 
 const DOING: &str = "removing old kernels";
 
-/// The packages of kernels that go once a staged plan is confirmed, as apt would have it then.
+/// Predicts which kernel packages will be removed once a staged plan is installed and confirmed.
 pub async fn after(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError> {
     let dir = layout.state().join("afterwards");
     durable::fresh_folder(&dir)?;
@@ -35,7 +36,7 @@ pub async fn after(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError
     Ok(old_kernels::going(&found?.removes, &kept(layout, &[], &brought).await?))
 }
 
-/// dpkg's record as it will be.
+/// Returns dpkg's status file as it will be after the plan is installed.
 fn status_after(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
     let path = layout.at("var/lib/dpkg/status");
     let status = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
@@ -56,13 +57,15 @@ fn status_after(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
     Ok(text)
 }
 
-/// Asks apt what nobody needs. Of which release something would be installed does not matter.
+/// Returns the command that simulates `apt-get autoremove`. The default release is unset, because
+/// it only matters for installing.
 pub(super) fn unneeded(layout: &Layout) -> Command {
     let ask = apt_get::with_our_lists(layout, "apt-get");
     ask.args(["-o", "APT::Default-Release=", "-s", "autoremove"])
 }
 
-/// The packages of kernels that can go now. To apt, what it was about to remove counts as installed by hand.
+/// Returns the kernel packages that can be removed now. Packages of an interrupted removal are
+/// added, because apt then treats them as manually installed.
 async fn find(layout: &Layout, known: &Kernels) -> Result<Vec<String>, AptError> {
     let mut names = simulation(&unneeded(layout).finish().await?)?.removes;
     let have = installed::query(layout).await?;
@@ -72,8 +75,8 @@ async fn find(layout: &Layout, known: &Kernels) -> Result<Vec<String>, AptError>
     Ok(old_kernels::going(&names, &kept(layout, &known.worked, &[]).await?))
 }
 
-/// Removes them, and what an earlier attempt has left. Which they are is written down before anything is
-/// changed.
+/// Removes old kernels, and finishes an interrupted removal. The package names are stored before
+/// anything is changed.
 pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     let Some(mut known) = Kernels::load(layout)? else { return Ok(()) };
     let _lock = locks::take(layout, limit)
@@ -81,7 +84,8 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
         .map_err(|held| AptError::Said { doing: DOING, said: held.to_string() })?;
     repair::merge_journal(layout).await?;
     let log = Log::open(layout.state().join("old-kernels.log"))?;
-    // A kernel that was cut off while it went is finished before apt can say anything.
+    // apt cannot simulate anything while a kernel is half removed, so finish that removal with dpkg
+    // first.
     let have = installed::query(layout).await?;
     let is_half = |name: &&String| installed::named(&have, name).is_some_and(Installed::is_broken);
     let half: Vec<String> = known.going.iter().filter(is_half).cloned().collect();
@@ -90,12 +94,12 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
         known.store(layout)?;
         let remove = apt_get::dpkg(layout).arg("--remove").args(&half);
         let status = hooks::around(layout, remove, &log.file).await?;
-        tracing::info!(%status, "kernels whose removal was cut off: {half:?}");
+        tracing::info!(%status, "resumed the interrupted removal of kernels: {}", half.join(", "));
     }
     if repair::is_needed(layout).await? {
         repair::configure(layout, &log.file).await?;
     }
-    // A plan that is not confirmed may have to be rolled back.
+    // Keep the old kernels while an unconfirmed plan may still have to be rolled back.
     if plans::all(layout)?.iter().any(|id| plans::is_needed(layout, id)) {
         return Ok(());
     }
@@ -110,7 +114,7 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     };
     let found = simulation(&call().arg("-s").args(&going).finish().await?)?;
     if !found.installs.is_empty() || found.removes.iter().any(|name| !going.contains(name)) {
-        let said = format!("apt would change more than {}", going.join(", "));
+        let said = format!("apt would change other packages besides {}", going.join(", "));
         return Err(AptError::Said { doing: DOING, said });
     }
     known.going.clone_from(&going);
@@ -126,7 +130,7 @@ pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
             known.store(layout)
         }
         Some(name) => {
-            let said = format!("{name} is still there ({status}): see old-kernels.log");
+            let said = format!("{name} is still installed ({status}): see old-kernels.log");
             Err(AptError::Said { doing: DOING, said })
         }
     }
@@ -139,8 +143,8 @@ fn simulation(done: &Finished) -> Result<Simulation, AptError> {
     Err(AptError::Said { doing: DOING, said: sources::complaint(done.said()) })
 }
 
-/// The releases whose packages stay, whatever apt says: the running one, the newest, and those that worked.
-/// `brought`: packages that are installed before.
+/// Returns the kernel releases that are never removed: the running one, the newest, and those that
+/// `worked` on this machine. The packages in `planned` count as installed.
 async fn kept(
     layout: &Layout,
     worked: &[String],
@@ -155,7 +159,8 @@ async fn kept(
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
 }
 
-/// A package that carries a kernel (not a meta package that only names one).
+/// Returns whether a package contains a kernel image. Metapackages that only depend on one do not
+/// count.
 pub(super) fn is_kernel(name: &str) -> bool {
     let rest = name.strip_prefix("linux-image-");
     let rest = rest.map(|rest| rest.strip_prefix("unsigned-").unwrap_or(rest));

@@ -1,5 +1,5 @@
-//! dpkg's list of files with other owners (`dpkg-statoverride(1)`): dpkg installs nothing while it names a user
-//! or a group that is gone.
+//! Checks dpkg's list of ownership overrides (`dpkg-statoverride(1)`). dpkg installs nothing while
+//! the list names a user or group that no longer exists.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use lockkeeper_host::layout::Layout;
 
 use crate::Refusal;
 
-/// Refuses for the first such line.
+/// Returns a refusal for the first override whose user or group does not exist.
 #[must_use]
 pub(super) fn against(layout: &Layout) -> Option<Refusal> {
     let read = |path: &str| fs::read_to_string(layout.at(path)).unwrap_or_default();
@@ -19,7 +19,8 @@ pub(super) fn against(layout: &Layout) -> Option<Refusal> {
     let has = |names: &str, name: &str| {
         name.starts_with('#') || names.lines().any(|line| line.split(':').next() == Some(name))
     };
-    // Users of a directory service are in no file.
+    // Accounts from a directory service are not in /etc/passwd or /etc/group, so a missing name
+    // proves nothing.
     let is_elsewhere = layout.is_running_system() && has_other_sources(&read("etc/nsswitch.conf"));
     list.lines().find_map(|line| {
         let mut words = line.splitn(4, ' ');
@@ -39,7 +40,8 @@ pub(super) fn against(layout: &Layout) -> Option<Refusal> {
     })
 }
 
-/// Does `nsswitch.conf` name others than those that every system has?
+/// Returns whether `nsswitch.conf` looks up users or groups anywhere but in the standard local
+/// sources.
 fn has_other_sources(text: &str) -> bool {
     let lines = text
         .lines()

@@ -1,4 +1,4 @@
-//! Which packages have a file, as dpkg says.
+//! Looks up which packages own a file, with `dpkg-query -S`.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,13 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get};
 
-/// The packages that have these files, by file. What no package has is left out.
+/// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
 pub async fn owners(
     layout: &Layout,
     files: &[String],
 ) -> Result<BTreeMap<String, Vec<String>>, AptError> {
-    // dpkg knows a file by the name it was packed under, with /usr or without, and takes patterns.
+    // dpkg knows a file by its path in the package, which may or may not start with /usr, so search
+    // by pattern.
     let patterns = files.iter().map(|file| format!("*{}", escaped(without_usr(file))));
     let done = apt_get::dpkg_query(layout).arg("-S").args(patterns).finish().await?;
     Ok(parse(&done.stdout, files))
@@ -26,7 +27,7 @@ fn escaped(text: &str) -> String {
     text.chars().flat_map(|c| special(c).then_some('\\').into_iter().chain([c])).collect()
 }
 
-/// Lines such as `nginx-core, nginx-light: /usr/sbin/nginx`.
+/// Parses lines of `dpkg-query -S` such as `nginx-core, nginx-light: /usr/sbin/nginx`.
 fn parse(said: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (names, path) in said.lines().filter_map(|line| line.split_once(": /")) {

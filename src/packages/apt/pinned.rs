@@ -1,5 +1,5 @@
-//! Updates that a pin on a package keeps away (`apt_preferences(5)`). apt does not count them among
-//! what it keeps back: for apt they are none.
+//! Finds updates that a pin on a package blocks (`apt_preferences(5)`). apt does not list them as
+//! kept back, because it does not consider them updates.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -15,8 +15,8 @@ use super::{
     releases,
 };
 
-/// What would be an update if nobody had said anything about the package, and is none. Pins on whole
-/// archives count: what is only in an archive that is not preferred is no update.
+/// Returns the updates that apt would install if their package had no pin. Pins on whole
+/// repositories still apply: a version that is only in a low-priority repository is not an update.
 pub(super) async fn find(layout: &Layout) -> Result<Vec<KeptBack>, AptError> {
     let (file, folder) = hidden::own(layout).await?;
     if is_empty(&file, &folder) {
@@ -32,7 +32,7 @@ pub(super) async fn find(layout: &Layout) -> Result<Vec<KeptBack>, AptError> {
         if known.candidate(&have.name, &have.arch).is_some_and(|pinned| newer(&pinned)) {
             return None;
         }
-        let text = "a pin in the system's preferences keeps it away";
+        let text = "a pin in the system's apt preferences blocks it";
         Some(KeptBack {
             name: have.name.clone(),
             arch: have.arch.clone(),
@@ -45,7 +45,8 @@ pub(super) async fn find(layout: &Layout) -> Result<Vec<KeptBack>, AptError> {
     Ok(have.iter().filter_map(update).collect())
 }
 
-/// Most systems have no preferences, and need not be asked about all packages.
+/// Returns whether the system has no apt preferences. That is true of most systems, and saves
+/// querying the policy of every package.
 fn is_empty(file: &Path, folder: &Path) -> bool {
     let has_some = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some());
     !file.exists() && !has_some(folder)

@@ -1,4 +1,4 @@
-//! Runs apt's and dpkg's programs so that they ask no questions.
+//! Runs apt's and dpkg's programs non-interactively.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::AptError;
 
-/// A program of the packaging system, told to ask nobody anything.
+/// Returns a command for an apt or dpkg program, with an environment that suppresses all prompts.
 #[must_use]
 pub fn program(layout: &Layout, name: &str) -> Command {
     let command = Command::new(name)
@@ -23,11 +23,11 @@ pub fn program(layout: &Layout, name: &str) -> Command {
     if layout.with_services() {
         return command;
     }
-    // systemctl then does nothing but enable and disable: ENVIRONMENT.md of systemd.
+    // In offline mode, systemctl only enables and disables units (see systemd's ENVIRONMENT.md).
     command.env("SYSTEMD_OFFLINE", "1")
 }
 
-/// The paths that apt's own configuration has for these (`Dir::Etc::SourceList/f`).
+/// Returns the paths that apt's configuration has for `keys`, such as `Dir::Etc::SourceList/f`.
 pub async fn configured<const N: usize>(
     layout: &Layout,
     keys: [&str; N],

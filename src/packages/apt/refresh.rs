@@ -1,4 +1,4 @@
-//! Refreshes our private package lists from the system's sources, with the system's keys.
+//! Refreshes lockkeeper's private package lists from the system's sources, with the system's keys.
 //!
 //! A broken source does not hold up the others. The refresh fails only if no source works, or if
 //! apt reports an error that belongs to no particular source.
@@ -18,11 +18,13 @@ use super::{
     targets::{self, Target},
 };
 
-/// Timeout of one `apt-get update`. A check usually runs one or two, and may take half an hour.
+/// The timeout of one `apt-get update`. An update check usually runs one or two, and may take half
+/// an hour in total.
 const LIMIT: Duration = Duration::from_secs(12 * 60);
 
-/// Refreshes the private lists, and returns those that could not be refreshed. Their old files
-/// stay on disk: the caller must [hide](super::stale::hide) them before it selects packages.
+/// Refreshes the private lists, and returns the lists that could not be refreshed. Their old files
+/// stay on disk, so the caller must [hide](super::stale_lists::hide_stale_lists) them before it
+/// selects packages.
 pub(super) async fn refresh(layout: &Layout) -> Result<Vec<Target>, AptError> {
     for folder in [layout.lists(), layout.no_archives()] {
         durable::folder(&folder)?;
@@ -33,7 +35,8 @@ pub(super) async fn refresh(layout: &Layout) -> Result<Vec<Target>, AptError> {
     config::write(layout, &sources).await?;
     let mut done = update(layout, command(layout)).await?;
     if !done.status.success() {
-        // The hooks have had their turn, and their failure does not affect our lists.
+        // The `Pre-Invoke` hooks have run once, and their failure does not affect our lists, so
+        // retry without them.
         config::without_hooks(layout)?;
         let accepted = accepted::take_over(layout, &sources, &done.stderr).await?;
         if accepted || done.stderr.contains("APT::Update::Pre-Invoke") {
@@ -65,8 +68,8 @@ pub(super) async fn refresh(layout: &Layout) -> Result<Vec<Target>, AptError> {
     }
 }
 
-/// Lists the sources. apt reads none of them while one file is invalid, so such files of
-/// sources.list.d are left out and added to `broken`.
+/// Lists the package sources. apt reads no source at all while one file is invalid, so invalid
+/// files in sources.list.d are hidden and added to `broken`.
 async fn read_sources(layout: &Layout, broken: &mut Broken) -> Result<Vec<Target>, AptError> {
     durable::remove(&layout.valid_sources())?;
     loop {
@@ -90,9 +93,9 @@ async fn read_sources(layout: &Layout, broken: &mut Broken) -> Result<Vec<Target
 
 fn command(layout: &Layout) -> Command {
     apt_get::with_our_lists(layout, "apt-get")
-        // Lists are kept compressed: a tenth of the space.
+        // Compressed lists take a tenth of the space.
         .args(["-o", "Acquire::GzipIndexes=true"])
-        // Nothing is resolved yet: what follows reads the lists for itself.
+        // Skip building the package cache: later apt calls parse the lists themselves.
         .args(["-o", "pkgCacheFile::Generate=false"])
 }
 
@@ -105,7 +108,7 @@ async fn update(layout: &Layout, apt_get: Command) -> Result<Finished, AptError>
     Ok(done)
 }
 
-/// apt's errors in short, with hints at their cause.
+/// Summarizes apt's errors, and adds hints about their cause.
 async fn reason(layout: &Layout, errors: &str) -> String {
     let complaint = sources::complaint(&targets::without_credentials(errors));
     [vec![complaint], hints::about(layout, errors).await].concat().join("; ")

@@ -1,4 +1,4 @@
-//! Which archives have which version, as `apt-cache policy` tells it.
+//! Parses `apt-cache policy` to find out which repositories offer which version of a package.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,25 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get, sources, targets};
 
-/// The priority of what is installed: archives below it have no updates.
+/// apt's priority for installed versions. Repositories with a lower priority never provide updates.
 const INSTALLED: i32 = 100;
 
-/// What is known of some packages.
+/// The output of `apt-cache policy` for a set of packages, keyed by apt's name for each package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known(BTreeMap<String, Package>);
 
-/// One package.
+/// The candidate and the available versions of one package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Package {
     candidate: Option<String>,
-    /// The newest version of the archives with the highest priority, and that priority.
+    /// The highest repository priority for the package, and the newest version with that priority.
     best: Option<(i32, String)>,
-    /// The archives of each version; dpkg's own record is none.
+    /// The repositories that offer each version. dpkg's status file does not count as a repository.
     versions: BTreeMap<String, Vec<Release>>,
 }
 
-/// Asks apt, by the private lists, for packages named `name:arch`.
+/// Runs `apt-cache policy` on the private lists for the packages in `names`, each given as
+/// `name:arch`.
 pub(crate) async fn look_up(
     layout: &Layout,
     names: impl Iterator<Item = String>,
@@ -33,7 +34,7 @@ pub(crate) async fn look_up(
     Ok(parse(&policy(layout, names).await?, &files))
 }
 
-/// The archives that apt knows by the private lists, as it calls them.
+/// Returns the repositories in the private lists, keyed by apt's description of each.
 pub async fn sources(layout: &Layout) -> Result<BTreeMap<String, Source>, AptError> {
     Ok(files(&policy(layout, std::iter::empty()).await?))
 }
@@ -49,33 +50,34 @@ async fn policy(layout: &Layout, names: impl Iterator<Item = String>) -> Result<
 }
 
 impl Known {
-    /// The archives that have this version.
+    /// Returns the repositories that offer a package version.
     #[must_use]
     pub fn releases(&self, name: &str, arch: &str, version: &str) -> &[Release] {
         let versions = self.package(name, arch).map(|package| &package.versions);
         versions.and_then(|versions| versions.get(version)).map_or(&[], Vec::as_slice)
     }
 
-    /// The version apt would install.
+    /// Returns the version that apt would install.
     #[must_use]
     pub(crate) fn candidate(&self, name: &str, arch: &str) -> Option<&str> {
         self.package(name, arch)?.candidate.as_deref()
     }
 
-    /// The version apt would install without pins on the package itself.
+    /// Returns the version that apt would install if the package itself had no pin.
     #[must_use]
     pub(crate) fn unpinned(&self, name: &str, arch: &str) -> Option<&str> {
         self.package(name, arch)?.best.as_ref().map(|(_, version)| version.as_str())
     }
 
-    /// apt leaves its own architecture, and `all`, out of a name.
+    /// Looks up a package by `name:arch`, then by `name`, because apt omits the native architecture
+    /// and `all`.
     fn package(&self, name: &str, arch: &str) -> Option<&Package> {
         self.0.get(&format!("{name}:{arch}")).or_else(|| self.0.get(name))
     }
 }
 
-/// Each archive's line, without its priority, and what it says of itself. One that says a thing twice
-/// says nothing.
+/// Parses the "Package files" section of `apt-cache policy` into each repository's priority and
+/// release fields. If a repository repeats a field, all its release fields are ignored.
 fn files(text: &str) -> BTreeMap<String, Source> {
     let mut found: BTreeMap<String, Source> = BTreeMap::new();
     let mut file = String::new();
@@ -94,7 +96,7 @@ fn files(text: &str) -> BTreeMap<String, Source> {
             found.insert(file.clone(), Source { priority, ..Source::default() });
         }
     }
-    // What is installed.
+    // Drop dpkg's status file, which apt lists as the suite `now`.
     found.retain(|_, source| source.release.suite != "now");
     for (name, source) in &mut found {
         name.split(' ').next().unwrap_or_default().clone_into(&mut source.release.base);
@@ -105,14 +107,14 @@ fn files(text: &str) -> BTreeMap<String, Source> {
     found
 }
 
-/// The number, and what stands behind it.
+/// Splits a line of `apt-cache policy` into its leading priority and the rest.
 fn prioritised(words: &str) -> Option<(i32, &str)> {
     let (priority, rest) = words.split_once(' ')?;
     Some((priority.parse().ok()?, rest.trim_start()))
 }
 
-/// `v=12,o=Debian,a=stable,n=bookworm,l=Debian,c=main,b=amd64`; a value may have a comma in it. With the
-/// version.
+/// Parses release fields such as `v=12,o=Debian,a=stable,n=bookworm,l=Debian,c=main,b=amd64` into
+/// the release and its version. A value may contain commas.
 fn fields_of(text: &str) -> Option<(Release, String)> {
     let mut fields: BTreeMap<char, String> = BTreeMap::new();
     let mut last = None;
@@ -170,7 +172,8 @@ fn parse(text: &str, files: &BTreeMap<String, Source>) -> Known {
             && let Some(source) = files.get(file)
         {
             package.versions.entry(version.clone()).or_default().push(source.release.clone());
-            // The newest comes first.
+            // apt lists the newest version first, so only a higher priority replaces the best
+            // version.
             let better = package.best.as_ref().is_none_or(|(best, _)| *best < priority);
             if better && priority >= INSTALLED {
                 package.best = Some((priority, version.clone()));
@@ -230,7 +233,7 @@ libc6:i386:
             releases.iter().map(|release| release.codename.as_str()).collect()
         };
         assert_eq!(codenames("5.2-2+b13"), ["bookworm", "bookworm-security"]);
-        assert_eq!(codenames("5.2-2+b8"), Vec::<&str>::new(), "dpkg's record is no archive");
+        assert_eq!(codenames("5.2-2+b8"), Vec::<&str>::new(), "dpkg's status file is not a repository");
         assert_eq!(codenames("6"), Vec::<&str>::new());
         assert_eq!(known.candidate("bash", "amd64"), Some("5.2-2+b13"));
         assert_eq!(known.candidate("libc6", "i386"), None);

@@ -1,4 +1,5 @@
-//! Packages that go for an update.
+//! Handles packages that an update removes: looks them up, and checks whether the rules allow their
+//! removal.
 
 use lockkeeper_core::packages::{
     choice::Rules,
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::kernel;
 
-/// The installed packages that apt calls by these names, as a plan has them.
+/// Converts the package names in apt's `Remv` lines into the removals of a plan.
 pub async fn of(layout: &Layout, names: &[String]) -> Result<Vec<Removal>, AptError> {
     if names.is_empty() {
         return Ok(Vec::new());
@@ -25,12 +26,12 @@ pub async fn of(layout: &Layout, names: &[String]) -> Result<Vec<Removal>, AptEr
 fn one(installed: &[Installed], name: &str) -> Result<Removal, AptError> {
     let have = installed::named(installed, name).ok_or_else(|| AptError::Output {
         program: "apt-get",
-        line: format!("Remv {name}, which dpkg does not have"),
+        line: format!("Remv {name}, which is not installed according to dpkg"),
     })?;
     Ok(Removal { name: have.name.clone(), arch: have.arch.clone(), version: have.version.clone() })
 }
 
-/// Those that must stay, each with the reason.
+/// Returns the packages among `names` that must not be removed, each with the reason.
 pub(super) async fn refused(
     layout: &Layout,
     rules: &Rules,
@@ -56,13 +57,15 @@ pub(super) async fn refused(
     Ok(refused)
 }
 
-/// How apt is told to remove those that are still there.
+/// Returns the `name:arch-` arguments that make apt remove those of `removes` that are still
+/// installed.
 pub(super) fn arguments(installed: &[Installed], removes: &[Removal]) -> Vec<String> {
     let still = removes.iter().filter(|going| there(installed, going).is_some());
     still.map(|going| format!("{}:{}-", going.name, going.arch)).collect()
 }
 
-/// `name:arch` of those that were installed for others only (apt-mark(8)).
+/// Returns the `name:arch` of each package in `removes` that is marked as automatically installed
+/// (apt-mark(8)).
 pub(super) async fn automatic(
     layout: &Layout,
     removes: &[Removal],
@@ -71,7 +74,7 @@ pub(super) async fn automatic(
         return Ok(Vec::new());
     }
     let shown = apt_get::with_our_lists(layout, "apt-mark").arg("showauto").output().await?;
-    // apt leaves out the machine's own architecture, and says `all` of nothing.
+    // apt-mark omits the native architecture and `all` from package names.
     let is_shown = |going: &&Removal| {
         let full = format!("{}:{}", going.name, going.arch);
         shown.lines().any(|line| line == going.name || line == full)

@@ -1,4 +1,4 @@
-//! dpkg after an interruption: seeing it, and finishing what it had begun.
+//! Detects that dpkg was interrupted, and finishes its pending work.
 
 use std::{
     fs::{self, File},
@@ -19,15 +19,17 @@ use crate::{
     log::Log,
 };
 
-/// Whether dpkg has unfinished work. `dpkg --audit` would also list packages that only lack checksums.
+/// Returns whether dpkg has unfinished work. `dpkg --audit` is not used, because it also lists
+/// packages that only lack checksums.
 pub async fn is_needed(layout: &Layout) -> Result<bool, AptError> {
     Ok(journal_is_dirty(layout)?
         || installed::query(layout).await?.iter().any(Installed::is_broken))
 }
 
-/// Finishes what dpkg had begun, as far as it goes, keeping the admin's configuration files.
+/// Runs `dpkg --configure -a`, keeping the administrator's configuration files.
 ///
-/// It may fail: a half-unpacked package needs its archive again, which the transaction brings.
+/// A failure of dpkg is only logged: a half-unpacked package needs its .deb again, which the
+/// transaction provides.
 pub async fn configure(layout: &Layout, log: &File) -> Result<(), AptError> {
     let options = ["--force-confdef", "--force-confold", "--configure", "-a"];
     let status = hooks::around(layout, apt_get::dpkg(layout).args(options), log).await?;
@@ -37,11 +39,11 @@ pub async fn configure(layout: &Layout, log: &File) -> Result<(), AptError> {
     Ok(())
 }
 
-/// The same for its own sake; what dpkg says is kept in `repair.log`. Others may take it up meanwhile:
-/// `limit` is for how long they are waited for.
+/// Finishes an interrupted dpkg run outside of any update, and logs dpkg's output to `repair.log`.
+/// Another package manager may be doing so already, and is waited for up to `lock_timeout`.
 pub async fn finish(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     let _lock = locks::take(layout, limit).await?.map_err(|held| AptError::Said {
-        doing: "finishing what dpkg was cut off in",
+        doing: "finishing the interrupted dpkg run",
         said: held.to_string(),
     })?;
     if is_needed(layout).await? {
@@ -50,8 +52,8 @@ pub async fn finish(layout: &Layout, limit: Duration) -> Result<(), AptError> {
     Ok(())
 }
 
-/// Unpacks once more what dpkg was cut off in after it had noted the new version: apt sees that version
-/// installed, and would leave it damaged.
+/// Unpacks packages again if dpkg was interrupted after it had recorded their new version. apt
+/// considers that version installed, and would leave the packages damaged.
 pub(crate) async fn unpack_damaged(
     layout: &Layout,
     repository: &Repository,
@@ -71,22 +73,23 @@ pub(crate) async fn unpack_damaged(
     let unpack = apt_get::dpkg(layout).args(options).args(archives);
     let status = hooks::around(layout, unpack, log).await?;
     if !status.success() {
-        tracing::warn!(%status, "dpkg could not unpack again what it was cut off in");
+        tracing::warn!(%status, "dpkg failed to unpack the half-installed packages again");
     }
     Ok(())
 }
 
-/// Lets dpkg merge its journal into its status, and does nothing else. As long as there is one apt
-/// does nothing at all.
+/// Makes dpkg merge its journal into its status file, without running any script. apt refuses to
+/// work while the journal is not empty.
 pub(crate) async fn merge_journal(layout: &Layout) -> Result<(), AptError> {
     if journal_is_dirty(layout)? {
-        // It opens its database for writing, and finds nothing to select.
+        // With empty input, `--set-selections` only opens the database for writing, which merges
+        // the journal.
         apt_get::dpkg(layout).arg("--set-selections").output().await?;
     }
     Ok(())
 }
 
-/// Updates that dpkg has written down and not yet merged into its status.
+/// Returns whether dpkg's journal has entries that are not yet merged into its status file.
 pub fn journal_is_dirty(layout: &Layout) -> Result<bool, AptError> {
     let path = layout.at("var/lib/dpkg/updates");
     let entries = fs::read_dir(&path).map_err(AptError::io("read", &path))?;
@@ -94,8 +97,8 @@ pub fn journal_is_dirty(layout: &Layout) -> Result<bool, AptError> {
     Ok(entries.flatten().any(|entry| entry.file_name().to_str().is_some_and(is_update)))
 }
 
-/// Who is at work, and what of dpkg's is half done. That of its audit which only says that a package has no
-/// checksums is not meant: there is nothing to finish.
+/// Reports whether a package manager is running, and which of dpkg's work is half done. Packages
+/// that only lack checksums are not reported, because there is nothing to finish for them.
 pub async fn condition(layout: &Layout) -> Result<Condition, AptError> {
     let locks = ["var/lib/dpkg/lock", "var/lib/dpkg/lock-frontend"].map(|path| layout.at(path));
     if let Some(who) = at_work(locks)? {
@@ -115,7 +118,8 @@ pub async fn condition(layout: &Layout) -> Result<Condition, AptError> {
     })
 }
 
-/// Has a package files that the machine starts from? One whose files nobody knows may have some.
+/// Returns whether a package has files that are needed for booting. A package without a file list
+/// is assumed to have some.
 fn starts_machine(layout: &Layout, package: &Installed) -> bool {
     let files = installed::info(layout, &package.name, &package.arch, "list");
     files.is_none_or(|files| {
@@ -123,22 +127,23 @@ fn starts_machine(layout: &Layout, package: &Installed) -> bool {
     })
 }
 
-/// A mark that changes whenever dpkg has touched a package, and the broken packages of the moment.
+/// The state of dpkg's database at one moment. Two values differ if dpkg has touched any package in
+/// between.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Snapshot {
     status_file: Option<(u64, i64, i64)>,
-    /// dpkg has been interrupted.
+    /// Whether dpkg's journal has unmerged entries, which means that dpkg was interrupted.
     pub journal: bool,
-    /// One sentence a package, see [`installed::Installed::sentence`].
+    /// A description of each broken package, from [`installed::DpkgPackage::describe_state`].
     pub broken: Vec<String>,
 }
 
-/// Takes a [`Snapshot`].
 pub async fn snapshot(layout: &Layout) -> Result<Snapshot, AptError> {
     let meta = fs::metadata(layout.at("var/lib/dpkg/status")).ok();
     let packages = installed::query(layout).await?;
     Ok(Snapshot {
-        // dpkg writes a new file and renames it over the old one.
+        // dpkg writes a new status file and renames it over the old one, so the inode and mtime
+        // reveal any change.
         status_file: meta.map(|meta| (meta.ino(), meta.mtime(), meta.mtime_nsec())),
         journal: journal_is_dirty(layout)?,
         broken: packages.iter().filter(|p| p.is_broken()).map(Installed::sentence).collect(),
@@ -147,7 +152,6 @@ pub async fn snapshot(layout: &Layout) -> Result<Snapshot, AptError> {
 
 #[cfg(test)]
 impl Snapshot {
-    /// A made-up one.
     pub(super) fn of(mark: (u64, i64, i64), journal: bool, broken: Vec<String>) -> Self {
         Self { status_file: Some(mark), journal, broken }
     }

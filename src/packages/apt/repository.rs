@@ -1,7 +1,8 @@
-//! A stage as apt sees it: a flat repository with an index, pins and a source of its own.
+//! Presents staged .deb files to apt as a flat repository with its own index, pins and
+//! sources.list.
 //!
-//! Everything but the .debs is derived from the plan and the .debs, and rewritten before each
-//! use: what the debs' digests vouch for is all there is to trust.
+//! Everything except the .deb files is derived from them and from the plan, and is rewritten before
+//! each use. So only the digests of the .deb files need to be trusted.
 
 use std::{
     collections::BTreeSet,
@@ -25,10 +26,11 @@ use super::{
     simulation::{self, Simulation},
 };
 
-/// A flat repository: of what a plan brings, or of what leads back from it.
+/// A flat local apt repository that holds the new packages of a plan, or the previous versions for
+/// its rollback.
 #[derive(Clone, Debug)]
 pub struct Repository {
-    /// The plan it is of.
+    /// The plan that the repository belongs to.
     id: PlanId,
     dir: PathBuf,
     packages: Vec<PackageChange>,
@@ -36,7 +38,7 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// The stage of a plan.
+    /// Returns the repository of a plan's staged packages.
     #[must_use]
     pub fn stage(layout: &Layout, plan: &Plan) -> Self {
         Self {
@@ -47,54 +49,55 @@ impl Repository {
         }
     }
 
-    /// What leads back from a plan: these packages, in their earlier versions.
+    /// Returns the repository for a plan's rollback, which holds the previous versions in
+    /// `packages`.
     #[must_use]
     pub fn back(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
         Self { id: id.clone(), dir: layout.back(id), packages, removes: Vec::new() }
     }
 
-    /// A batch of packages that a follower saves while they soak.
+    /// Returns the repository for a batch of packages that are saved while they soak on the canary
+    /// group.
     #[must_use]
     pub fn soaking(layout: &Layout, batch: &Plan) -> Self {
         let dir = layout.soaking().join(batch.id.as_str());
         Self { dir, ..Self::stage(layout, batch) }
     }
 
-    /// The plan it is of.
+    /// Returns the id of the plan that the repository belongs to.
     #[must_use]
     pub fn id(&self) -> &PlanId {
         &self.id
     }
 
-    /// Where it lies.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The temporary directory for its downloads.
+    /// Returns the temporary directory for downloads into the repository.
     pub(super) fn incoming(&self) -> PathBuf {
         self.dir.join("download")
     }
 
-    /// What it holds.
     #[must_use]
     pub fn packages(&self) -> &[PackageChange] {
         &self.packages
     }
 
-    /// What goes for it.
+    /// Returns the packages that are removed when the repository's packages are installed.
     #[must_use]
     pub fn removes(&self) -> &[Removal] {
         &self.removes
     }
 
-    /// Its index, as [`build`] wrote it last; empty if there is none.
+    /// Returns the `Packages` index that [`build_index`] wrote last, or an empty string if there is
+    /// none.
     pub fn index(&self) -> Result<String, AptError> {
         read_index(&self.dir)
     }
 
-    /// Syncs every archive, and the folders they are in.
+    /// Flushes every .deb file and the repository's directories to disk.
     pub fn sync(&self) -> Result<(), AptError> {
         for package in &self.packages {
             durable::sync(&deb_path(&self.dir, package))?;
@@ -104,11 +107,11 @@ impl Repository {
     }
 }
 
-/// The origin our pins speak of. Without a `Release` file that names one, no pin would match.
+/// The `Origin` in the repository's `Release` file. The pins match on it, so it must be present.
 const ORIGIN: &str = "lockkeeper";
 
-/// Where a package's archive lies in the stage; without the version, whose `:` and `%` apt would
-/// read in its own way.
+/// Returns the path of a package's .deb in a stage. The file name omits the version, because apt
+/// would interpret `:` and `%` in it.
 #[must_use]
 pub fn deb_path(plan_dir: &Path, package: &PackageChange) -> PathBuf {
     plan_dir.join("debs").join(deb_name(package))
@@ -118,10 +121,10 @@ fn deb_name(package: &PackageChange) -> String {
     format!("{}_{}.deb", package.name, package.arch)
 }
 
-/// Compares every archive with what it should be: size and SHA-256.
+/// Verifies the size and SHA-256 of every .deb in a repository.
 pub async fn verify(repository: &Repository) -> Result<(), AptError> {
     let it = repository.clone();
-    // Hashing a large stage takes seconds; the bus must be answered meanwhile.
+    // Hashing a large stage takes seconds, and D-Bus calls must be served meanwhile.
     let all = move || it.packages.iter().try_for_each(|p| verify_deb(&it.dir, &it.id, p));
     tokio::task::spawn_blocking(all).await.unwrap_or_else(|panic| {
         Err(AptError::Said { doing: "hashing the stage", said: panic.to_string() })
@@ -136,11 +139,11 @@ fn verify_deb(dir: &Path, id: &PlanId, package: &PackageChange) -> Result<(), Ap
     if (&sha256, size) == (&package.sha256, package.size) {
         return Ok(());
     }
-    Err(damaged(format!("{} does not have the digest of {}", deb_name(package), package.to)))
+    Err(damaged(format!("{} does not match the digest of version {}", deb_name(package), package.to)))
 }
 
-/// Writes index, pins and source of a repository whose archives have been verified, and lets apt
-/// read them.
+/// Writes a repository's index, pins and sources.list, and runs `apt-get update` on it. The .deb
+/// files must have been verified.
 pub async fn build(layout: &Layout, repository: &Repository) -> Result<(), AptError> {
     let Repository { id, dir, packages, .. } = repository;
     let mut index = String::new();
@@ -167,7 +170,7 @@ pub async fn build(layout: &Layout, repository: &Repository) -> Result<(), AptEr
     Err(AptError::Said { doing: "reading the stage's index", said })
 }
 
-/// The index of a stage, as it was written last; empty where there is none.
+/// Returns the `Packages` index of a plan's stage, or an empty string if there is none.
 pub fn index(layout: &Layout, id: &PlanId) -> Result<String, AptError> {
     read_index(&layout.plan(id))
 }
@@ -180,7 +183,8 @@ fn read_index(dir: &Path) -> Result<String, AptError> {
     }
 }
 
-/// Who in an index needs or recommends a package, or what it provides.
+/// Returns the packages in an index that depend on or recommend `name`, or a virtual package that
+/// `name` provides.
 #[must_use]
 pub fn needed_by(index: &str, name: &str) -> Vec<String> {
     let is_it = |stanza: &&str| control::field(stanza, "Package") == Some(name);
@@ -199,7 +203,8 @@ pub fn needed_by(index: &str, name: &str) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// Is any of these to replace a newer version? Only a release of a channel says so.
+/// Returns whether any of the changes is a downgrade. In an update, only a channel's release can
+/// request one.
 #[must_use]
 pub(crate) fn goes_back(packages: &[PackageChange]) -> bool {
     packages.iter().any(|package| {
@@ -208,7 +213,8 @@ pub(crate) fn goes_back(packages: &[PackageChange]) -> bool {
     })
 }
 
-/// The call of apt that installs a repository: exactly it, and removes what is to go.
+/// Returns the apt command that installs exactly the repository's packages and performs its
+/// removals.
 pub async fn upgrade(layout: &Layout, repository: &Repository) -> Result<Command, AptError> {
     let mut apt_get = apt_get::with_stage(layout, &repository.dir, "apt-get");
     if goes_back(&repository.packages) {
@@ -221,7 +227,7 @@ pub async fn upgrade(layout: &Layout, repository: &Repository) -> Result<Command
     Ok(apt_get.arg("dist-upgrade").args(removes))
 }
 
-/// What apt would do with the repository now, without network.
+/// Simulates installing the repository's packages on the current system, without network access.
 pub(crate) async fn simulate(
     layout: &Layout,
     repository: &Repository,
@@ -234,14 +240,14 @@ pub(crate) async fn simulate(
     Err(AptError::Said { doing: "simulating the upgrade", said })
 }
 
-/// Removes all that a stage consists of; the plan's documents stay.
+/// Deletes a plan's stage and the data saved for its rollback. The plan's JSON documents stay.
 pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     clear_stage(layout, id)?;
     super::plans::discard_rollback(layout, id)
 }
 
-/// The same, but the saved packages stay. The snapshot is forgotten: a later rollback to it would lose all data
-/// written since.
+/// Deletes a plan's stage, but keeps the packages saved for its rollback. The reference to the file
+/// system snapshot is dropped, because a later rollback to it would lose all data written since.
 pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     super::plans::withdraw(layout, id)?;
     let dir = layout.plan(id);
@@ -260,11 +266,12 @@ pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     parts.iter().try_for_each(|part| durable::remove(&dir.join(part)))
 }
 
-/// A package's entry in `Packages`: its control data, and the plan's word for file, size and digest.
+/// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest
+/// from the plan.
 fn stanza(id: &PlanId, package: &PackageChange, control: &str) -> Result<String, AptError> {
     let expected = (package.name.as_str(), package.arch.as_str(), package.to.as_str());
     if control::identity(control) != Some(expected) {
-        let why = format!("{} is another package than the plan says", deb_name(package));
+        let why = format!("{} contains a different package than the plan specifies", deb_name(package));
         return Err(AptError::Damaged { id: id.clone(), why });
     }
     Ok(format!(
@@ -285,11 +292,11 @@ fn release(index: &str) -> String {
     )
 }
 
-/// Nothing is a candidate but the plan's packages in the plan's versions.
+/// Renders pins that make the planned package versions apt's only candidates.
 fn preferences(packages: &[PackageChange]) -> String {
     let mut text = format!("Package: *\nPin: release o={ORIGIN}\nPin-Priority: -1\n");
     for package in packages {
-        // apt does not know `name:all` here.
+        // apt does not accept `name:all` in a preferences file.
         let arch = Some(&package.arch).filter(|arch| *arch != "all");
         let arch = arch.map(|arch| format!(":{arch}")).unwrap_or_default();
         let _ = write!(
@@ -301,7 +308,8 @@ fn preferences(packages: &[PackageChange]) -> String {
     text
 }
 
-/// Trusted: what it may hold is decided by the digests in its index, which we write.
+/// Returns the sources.list line for a local repository. It is marked as trusted because lockkeeper
+/// writes the index, whose digests determine the content.
 pub(super) fn source(dir: &Path) -> String {
     format!("deb [trusted=yes] file:{}/ ./\n", dir.display())
 }

@@ -1,4 +1,4 @@
-//! What should this node install? The answer of apt, as an exact set with digests.
+//! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
 use lockkeeper_config::settings::{Phased, WithoutWayBack};
 use lockkeeper_core::packages::{
@@ -19,9 +19,12 @@ use super::{
 };
 use crate::Resolved;
 
-/// The plan the private lists give now, by these rules, as far as there is room for it. Holds and pins of the
-/// system are respected; nothing is ever replaced by an older version. If plans without a rollback are
-/// refused, it must fit too. `with_stale`: the installed packages, as apt saw them with the lists of broken sources.
+/// Resolves the plan that the private lists and `rules` allow, limited to the packages that fit on
+/// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
+/// release requests it. If plans without a rollback are refused, the rollback must fit on disk too.
+///
+/// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
+/// sources were hidden.
 pub async fn resolve(
     layout: &Layout,
     rules: &Rules,
@@ -30,7 +33,8 @@ pub async fn resolve(
     with_stale: Known,
 ) -> Result<Resolved, AptError> {
     let mut search = Search::begin(layout, rules, phased, with_stale).await?;
-    // What is left out may take others with it, which makes room again: so it is one at first.
+    // Dropping one package may also drop its dependents and free enough space, so start by dropping
+    // only one.
     let mut most = 1;
     let plan = loop {
         search.settle(layout, rules, phased).await?;

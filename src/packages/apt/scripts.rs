@@ -1,7 +1,8 @@
-//! Maintainer scripts that keep dpkg from leaving a version, set aside for as long as it takes.
+//! Temporarily moves away maintainer scripts that prevent dpkg from replacing or removing a version
+//! during a rollback.
 //!
-//! dpkg has no option for it. It reads the scripts of the version that is installed from its own
-//! folder, and a version without one is left without it (deb-prerm(5), deb-postrm(5)).
+//! dpkg has no option to skip a script. It reads the installed version's scripts from
+//! /var/lib/dpkg/info, and proceeds without a script that is missing (deb-prerm(5), deb-postrm(5)).
 
 use std::{fs, path::Path};
 
@@ -10,10 +11,11 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, durable};
 
-/// Those that run when a version is left, for another or for good.
+/// The maintainer scripts that run when a version is replaced or removed.
 const LEAVING: [&str; 2] = ["prerm", "postrm"];
 
-/// Takes these packages' scripts out of dpkg's reach; they are kept beside the plan.
+/// Moves the `prerm` and `postrm` scripts of `packages` from dpkg's database into the plan's
+/// directory.
 pub(crate) fn set_aside<'a>(
     layout: &Layout,
     id: &PlanId,
@@ -24,14 +26,15 @@ pub(crate) fn set_aside<'a>(
     for file in packages.flat_map(files) {
         let path = layout.at("var/lib/dpkg/info").join(&file);
         if path.exists() {
-            tracing::warn!(file, "a script of the failed version is set aside");
+            tracing::warn!(file, "disabling a maintainer script of the failed version for the rollback");
             shift(&path, &aside.join(&file))?;
         }
     }
     Ok(())
 }
 
-/// Gives the scripts back to packages that are still at the version they belong to.
+/// Moves the disabled scripts back into dpkg's database. `packages` must still be at the version
+/// that the scripts belong to.
 pub fn put_back<'a>(
     layout: &Layout,
     id: &PlanId,
@@ -47,7 +50,8 @@ pub fn put_back<'a>(
     Ok(())
 }
 
-/// A package that is there for several architectures has its own names in dpkg's folder.
+/// Returns the possible file names of a package's removal scripts. dpkg names those of multi-arch
+/// packages `name:arch.script`.
 fn files(package: &PackageChange) -> impl Iterator<Item = String> {
     let names = [package.name.clone(), format!("{}:{}", package.name, package.arch)];
     names.into_iter().flat_map(|name| LEAVING.map(|script| format!("{name}.{script}")))
@@ -55,7 +59,7 @@ fn files(package: &PackageChange) -> impl Iterator<Item = String> {
 
 fn shift(from: &Path, to: &Path) -> Result<(), AptError> {
     fs::rename(from, to)
-        // Another file system.
+        // Renaming fails across file systems, so fall back to copying.
         .or_else(|_| fs::copy(from, to).and_then(|_| fs::remove_file(from)))
         .map_err(AptError::io("move", from))
 }

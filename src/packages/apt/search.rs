@@ -1,4 +1,5 @@
-//! The search for the largest set of allowed versions that apt will install.
+//! Searches for the largest upgrade that the administrator's rules allow. apt simulates an upgrade,
+//! the rejected versions are hidden from it, and this repeats until no version is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,33 +26,37 @@ use super::{
     variants,
 };
 
-/// Each round hides one version more of some package; more than these an archive never has.
+/// The limit for resolver rounds. Each round hides one more version of some package, and no
+/// repository has this many versions.
 const ROUNDS: usize = 50;
 
-/// What apt would do, and what of it the rules refused on the way there.
+/// The state of the search for an allowed upgrade: apt's current proposal, and everything that the
+/// rules have rejected so far.
 pub(super) struct Search {
-    /// Without the rules.
+    /// The upgrade that apt proposes without the administrator's rules.
     pub all: Simulation,
-    /// With them.
+    /// The upgrade that apt proposes with the rejected versions hidden.
     pub found: Simulation,
-    /// What they refused, by package and version.
+    /// The reason for each rejected version, keyed by name, architecture and version.
     pub refused: BTreeMap<(String, String, String), Objection>,
-    /// The packages that must not be removed for any of it, and why.
+    /// The packages that apt wanted to remove but that must stay installed, each with the reason.
     pub needed: BTreeMap<String, RemovalObstacle>,
-    /// What is out of apt's sight for that.
+    /// The pins and holds that keep apt from proposing rejected changes again.
     hidden: Hidden,
-    /// The installed packages, as apt saw them with the lists of broken sources.
+    /// apt's policy for the installed packages, from before the lists of broken sources were
+    /// hidden.
     with_stale: Known,
-    /// What apt is asked for.
+    /// The apt-get subcommand to simulate: [`DIST_UPGRADE`] or [`UPGRADE`].
     command: &'static [&'static str],
 }
 
-/// What of the archives apt is to see.
+/// Selects which package versions apt sees in a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sight {
-    /// All that the system lets it.
+    /// All versions that the system's own configuration allows.
     Everything,
-    /// Not what was hidden last; and what must stay is on hold.
+    /// The constraints that were written last apply: rejected versions are hidden, and packages
+    /// that must stay are on hold.
     WithoutHidden,
 }
 
@@ -82,7 +87,8 @@ impl Search {
         Ok(search)
     }
 
-    /// Lets apt resolve until the rules have nothing against its answer: what they refuse is hidden.
+    /// Repeats the simulation, hiding the rejected versions each time, until the rules accept apt's
+    /// proposal.
     pub(super) async fn settle(
         &mut self,
         layout: &Layout,
@@ -101,7 +107,8 @@ impl Search {
             }
             for (package, why) in needed {
                 if !self.hidden.fix(&package.name, &package.arch) {
-                    // It would go in spite of a hold: then nothing goes.
+                    // apt removes the package despite the hold, so fall back to an upgrade without
+                    // any removals.
                     self.command = UPGRADE;
                 }
                 self.needed.insert(package.name, why);
@@ -115,8 +122,9 @@ impl Search {
         Err(goes_on())
     }
 
-    /// Hides other builds of installed versions, such as another CPU variant; returns whether there
-    /// were any. Success and rollback are judged by versions, which cannot tell two builds apart.
+    /// Hides other builds of installed versions, such as another CPU variant, and returns whether
+    /// there were any. Success and rollback are judged by version, which cannot distinguish two
+    /// builds.
     fn hide_reinstalls(&mut self) -> bool {
         let mut found = false;
         for install in self.found.installs.iter().filter(|install| install.is_reinstall()) {
@@ -126,7 +134,7 @@ impl Search {
         found
     }
 
-    /// Hides what there is no room for.
+    /// Hides the packages that do not fit on disk.
     pub(super) fn leave_out(
         &mut self,
         without: Vec<(PackageChange, Objection)>,
@@ -152,11 +160,11 @@ impl Search {
 }
 
 fn goes_on() -> AptError {
-    let said = "apt goes on to propose what is hidden from it".to_owned();
+    let said = "apt keeps proposing package versions that were excluded".to_owned();
     AptError::Said { doing: DOING, said }
 }
 
-/// What the rules have against these.
+/// Returns the versions in apt's current proposal that the rules reject, each with the reason.
 async fn refused(
     layout: &Layout,
     rules: &Rules,
@@ -178,7 +186,8 @@ async fn refused(
             is_new: install.from.is_none(),
             releases: known.releases(&install.name, &install.arch, &install.to),
         };
-        // Who pins a package to an older version does not want a newer one instead.
+        // If the administrator has pinned a package to an older version, do not install a newer one
+        // instead.
         let older = || {
             let text = "apt would install an older version";
             let same = |p: &&Install| (&p.name, &p.arch) == (&install.name, &install.arch);
@@ -187,10 +196,10 @@ async fn refused(
         };
         let back = rules.release.as_ref().is_some_and(Allowed::leads_back);
         let older = || older().filter(|_| !back);
-        // A package that is pinned to a source must not move to another one during an outage.
+        // A package that is pinned to a source must not move to another source during an outage.
         let reserved = || {
             let preferred = search.with_stale.candidate(&install.name, &install.arch)?;
-            let text = "apt's preferences take it from a source that is broken";
+            let text = "apt's preferences pin it to a package source that is broken";
             let is_beyond = deb_version::compare(&install.to, preferred).is_gt();
             is_beyond.then(|| Objection::new(Code::Pinned, text))
         };
@@ -211,7 +220,8 @@ async fn refused(
     Ok(refused)
 }
 
-/// What a release has against the files of those that nothing else stands against.
+/// Rejects packages whose digest does not match the channel's release. Packages that are already in
+/// `refused` are skipped.
 async fn by_digest(
     layout: &Layout,
     rules: &Rules,
@@ -232,8 +242,8 @@ async fn by_digest(
     Ok(good.iter().filter_map(objection).collect())
 }
 
-/// What the rules have against the files that apt would take of these, which an archive that is not
-/// wanted has in the same version.
+/// Checks versions that both an allowed and a disallowed repository offer. A version is rejected if
+/// apt would download it from the disallowed one, unless both files have the same digest.
 async fn by_file(
     layout: &Layout,
     rules: &Rules,
@@ -264,13 +274,13 @@ async fn by_file(
 
 const DOING: &str = "resolving the upgrade";
 
-/// All that can be had, whatever has to go for it.
+/// The apt-get subcommand that installs all available updates, even if it must remove packages.
 pub(super) const WHOLE: &[&str] = &["dist-upgrade"];
 
-/// Never removes a package.
+/// The apt-get subcommand that upgrades without ever removing a package.
 const UPGRADE: &[&str] = &["upgrade", "--with-new-pkgs"];
 
-/// What apt would do for a command.
+/// Simulates an apt-get subcommand on the private lists.
 pub(super) async fn simulate(
     layout: &Layout,
     command: &[&str],
@@ -280,18 +290,19 @@ pub(super) async fn simulate(
     let mut simulate = apt_get::with_our_lists(layout, "apt-get");
     simulate = simulate.arg("-o").arg(match phased {
         Phased::Ignore => "APT::Get::Always-Include-Phased-Updates=true",
-        // In a chroot apt takes every phase, and a mount namespace such as ours is one to `ischroot`.
+        // apt installs all phased updates in a chroot, and `ischroot` mistakes our mount namespace
+        // for one.
         Phased::Respect => "Dir::Bin::ischroot=/bin/false",
     });
     if command == WHOLE {
-        // The newer solver rather leaves an update than remove what was installed by hand, from apt 3.3 on
-        // whatever it is told.
+        // apt's newer solver skips an update rather than remove a manually installed package. From
+        // apt 3.3 on, no option changes that.
         simulate = simulate.args(["-o", "APT::Solver=internal"]);
     }
     if sight == Sight::WithoutHidden {
         simulate = hidden::fixed(layout, simulate);
     }
-    // What is kept back it does not list when it is told to be quieter.
+    // At a higher quiet level, apt omits the list of kept-back packages.
     let done = simulate.args(["-o", "quiet=1", "-s"]).args(command).finish().await?;
     if !done.status.success() {
         return Err(AptError::Said { doing: DOING, said: sources::blocked(&done) });

@@ -1,4 +1,5 @@
-//! What a system has installed, to the byte, as its archives know it.
+//! Lists the installed packages with the size and digest of their .deb files, so that a channel's
+//! release can reproduce the system exactly.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -7,24 +8,26 @@ use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, control, installed, variants};
 
-/// So many packages are asked for at once: an argument list has a limit.
+/// The number of packages per `apt-cache show` call, because the length of an argument list is
+/// limited.
 const AT_ONCE: usize = 500;
 
-/// The installed packages, looked up in the system's own lists.
+/// The installed packages, looked up in the system's own apt lists.
 #[derive(Debug)]
 pub struct InstalledSet {
-    /// The packages that the lists have.
+    /// The installed packages that a repository offers.
     pub known: Vec<Package>,
-    /// The others, and those that the lists have as different files of one version: no other
-    /// machine could install them.
+    /// The installed packages that no repository offers, or whose version is ambiguous because
+    /// repositories have different files for it. Other machines could not install them.
     pub unknown: Vec<String>,
-    /// The CPU variant that a machine needs for the known files, if any.
+    /// The CPU variant, such as `amd64v3`, that a machine must support to install the `known`
+    /// packages.
     pub variant: Option<String>,
 }
 
-/// Lists the packages of the running system.
+/// Lists the installed packages of the running system, with their digests.
 pub async fn installed_set() -> Result<InstalledSet, AptError> {
-    // The state directory is not used.
+    // These queries never use lockkeeper's state directory.
     let layout = Layout::system(Path::new("/nonexistent"));
     let installed: Vec<(String, String)> =
         installed::versions(&layout).await?.into_iter().collect();

@@ -1,4 +1,4 @@
-//! What `apt-get --simulate` says it would do.
+//! Parses the output of `apt-get --simulate`, and compares it with the expected changes.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -6,56 +6,56 @@ use lockkeeper_core::packages::deb_version;
 
 use super::AptError;
 
-/// One `Inst` line.
+/// A package that apt would install or upgrade: one `Inst` line of a simulation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Install {
-    /// Package, without architecture.
+    /// The package name, without architecture.
     pub name: String,
-    /// Debian architecture.
     pub arch: String,
-    /// Version it replaces.
+    /// The installed version, or `None` for a new package.
     pub from: Option<String>,
-    /// Version it brings.
+    /// The version that apt would install.
     pub to: String,
-    /// Where that comes from (`Debian-Security:12/stable-security`).
+    /// The repositories that offer the new version, such as `Debian-Security:12/stable-security`.
     pub origin: String,
 }
 
 impl Install {
-    /// It would replace a newer version.
     #[must_use]
     pub(crate) fn is_downgrade(&self) -> bool {
         self.from.as_ref().is_some_and(|from| deb_version::compare(from, &self.to).is_gt())
     }
 
-    /// It would replace the same version, with another build.
+    /// Returns whether apt would replace the installed version with another build of the same
+    /// version.
     #[must_use]
     pub(crate) fn is_reinstall(&self) -> bool {
         self.from.as_ref() == Some(&self.to)
     }
 }
 
-/// All of a simulation.
+/// The parsed output of `apt-get --simulate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Simulation {
-    /// Packages it would unpack, in apt's order.
+    /// The packages that apt would unpack, in apt's order.
     pub installs: Vec<Install>,
-    /// Names of packages it would remove.
+    /// The names of the packages that apt would remove.
     pub removes: Vec<String>,
-    /// Packages (`name` or `name:arch`) that have a newer version and are left as they are.
+    /// The packages (`name` or `name:arch`) that have a newer version, but that apt keeps back.
     pub kept: Vec<String>,
-    /// Those of which this machine's turn has not come.
+    /// The packages with a phased update that has not reached this machine yet.
     pub deferred: Vec<String>,
 }
 
-/// Whether older versions are part of the wanted changes.
+/// Whether downgrades are expected in a simulation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Downgrades {
     Wanted,
     Unwanted,
 }
 
-/// How a simulation differs from the wanted changes: each kind of difference, with its packages.
+/// The differences between a simulation and the expected changes: each kind of difference, with its
+/// packages.
 #[derive(Debug)]
 pub struct Difference(Vec<(&'static str, Vec<String>)>);
 
@@ -67,8 +67,8 @@ impl fmt::Display for Difference {
 }
 
 impl Simulation {
-    /// How it differs from what is wanted: packages to be installed, as `name:arch=version`, and those
-    /// that go, by name and architecture. `None` when it is exactly that.
+    /// Compares the simulation with the `wanted` installations (`name:arch=version`) and the
+    /// `removals` (name and architecture). Returns `None` if they match exactly.
     #[must_use]
     pub(crate) fn difference(
         &self,
@@ -98,7 +98,8 @@ impl Simulation {
     }
 }
 
-/// Does apt mean this package by `written`: `name`, or `name:arch` of a foreign architecture?
+/// Returns whether `apt_name` refers to the given package. apt writes `name`, or `name:arch` for a
+/// foreign architecture.
 #[must_use]
 pub fn calls(written: &str, name: &str, arch: &str) -> bool {
     match written.split_once(':') {
@@ -107,12 +108,12 @@ pub fn calls(written: &str, name: &str, arch: &str) -> bool {
     }
 }
 
-/// What apt says before each list of names, of which two matter here.
+/// The headings of the two package lists in apt's output that lockkeeper parses.
 const KEPT: &str = "The following packages have been kept back:";
 const DEFERRED: &str = "The following upgrades have been deferred due to phasing:";
 
-/// Reads the output of `apt-get --simulate`: its `Inst` and `Remv` lines, and the lists of what is
-/// left out.
+/// Parses the output of `apt-get --simulate`: the `Inst` and `Remv` lines, and the lists of
+/// kept-back and deferred packages.
 pub fn parse(text: &str) -> Result<Simulation, AptError> {
     let mut found = Simulation::default();
     let mut title = "";
@@ -138,7 +139,8 @@ pub fn parse(text: &str) -> Result<Simulation, AptError> {
     Ok(found)
 }
 
-/// `NAME[:ARCH] [OLD] (NEW ORIGIN, ORIGIN [ARCH]) [what is still broken then]`
+/// Parses the rest of an `Inst` line: `NAME[:ARCH] [OLD] (NEW ORIGIN, ORIGIN [ARCH]) [STILL BROKEN
+/// PACKAGES]`.
 fn install(rest: &str) -> Option<Install> {
     let (full_name, rest) = rest.split_once(' ')?;
     let name = full_name.split_once(':').map_or(full_name, |(name, _)| name);

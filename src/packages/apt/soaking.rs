@@ -1,8 +1,10 @@
-//! Saves the packages that a canary has verified while they soak, because most archives keep only the newest
-//! version. A follower would otherwise never get a package whose versions come faster than `canary.soak`.
+//! Saves the packages that a canary has verified while they soak, because most repositories keep
+//! only the newest version. A machine that follows the canary would otherwise never get a package
+//! that is released more often than `canary.soak`.
 //!
-//! A check saves its new packages as one batch: a flat repository below [`Layout::soaking`]. Later checks add
-//! the batches that have a ripe version to apt's sources, so resolving and staging work as for any archive.
+//! Each update check saves its new packages as one batch: a flat repository below
+//! [`Layout::soaking`]. Later checks add the batches with a version that has finished soaking to
+//! apt's sources, so resolving and staging work as for any repository.
 
 use std::{fs, path::Path};
 
@@ -26,18 +28,18 @@ use super::{
 };
 
 const SCHEMA: u32 = 1;
-/// Written last: a batch without it is incomplete.
+/// The file that describes a batch. It is written last, so a batch without it is incomplete.
 const MANIFEST: &str = "batch.json";
 
 #[derive(Serialize, Deserialize)]
 struct Batch {
     schema: u32,
-    /// The value of `packages.origins` that allowed these files.
+    /// The value of `packages.origins` under which the batch was downloaded.
     origins: String,
     plan: Plan,
 }
 
-/// The saved packages of a follower.
+/// The packages that a machine has saved while they soak on the canary group.
 pub(super) struct Store<'a> {
     layout: &'a Layout,
     ripe: &'a Ripe,
@@ -46,7 +48,7 @@ pub(super) struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// Reads the batches, and deletes those that are damaged or of no more use.
+    /// Loads the saved batches, and deletes those that are damaged or no longer useful.
     pub(super) async fn open(
         layout: &'a Layout,
         ripe: &'a Ripe,
@@ -68,7 +70,8 @@ impl<'a> Store<'a> {
         let have = installed::query(self.layout).await?;
         let is_useful = |package: &PackageChange| {
             let current = installed::find(&have, package).filter(|have| have.is_complete());
-            // A halted canary group lists no versions, but they count again after `resume`.
+            // A halted canary group lists no versions, but its versions become valid again after
+            // `resume`.
             (self.ripe.halted.is_some() || self.is_ripe(package) || self.is_soaking(package))
                 && current
                     .is_none_or(|have| deb_version::compare(&package.to, &have.version).is_gt())
@@ -79,14 +82,15 @@ impl<'a> Store<'a> {
         Ok(keep.then_some(plan))
     }
 
-    /// Lines for apt's sources.list.
+    /// Returns a sources.list line for each batch with a version that has finished soaking.
     pub(super) fn sources(&self) -> Vec<String> {
         let has_ripe = |batch: &&Plan| batch.packages.iter().any(|package| self.is_ripe(package));
         let source = |batch| repository::source(Repository::soaking(self.layout, batch).dir());
         self.batches.iter().filter(has_ripe).map(source).collect()
     }
 
-    /// Names the original archive for each saved package of `plan`. It tells security updates from others.
+    /// Resets the origin of each saved package in `plan` to the repository that it was downloaded
+    /// from, because the origin identifies security updates.
     pub(super) fn restore_origins(&self, plan: &mut Plan) {
         for package in &mut plan.packages {
             if let Some(saved) = self.saved().find(|saved| saved.sha256 == package.sha256) {
@@ -95,7 +99,8 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Whether a package that waits for the canary has a soaking version that is not saved.
+    /// Returns whether a package that waits for the canary has a soaking version that is not saved
+    /// yet.
     pub(super) fn lacks_any(&self, kept_back: &[KeptBack]) -> bool {
         kept_back.iter().filter(|kept| kept.why.code == Code::Canary).any(|kept| {
             let name = format!("{}:{}", kept.name, kept.arch);
@@ -105,8 +110,8 @@ impl<'a> Store<'a> {
         })
     }
 
-    /// Saves the soaking packages of `future`, the plan for the time when all of them are ripe. A failure only
-    /// costs the copy, so it does not fail the check.
+    /// Saves the soaking packages of `future`, the plan that will apply once all versions have
+    /// finished soaking. A failure only loses the saved copy, so it does not fail the update check.
     pub(super) async fn save(&self, future: Result<Option<Plan>, AptError>) {
         let saved = async {
             let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The system's sources with the archives of a release, and what apt complains of.
+//! Adds extra repositories, such as those of a channel's release, to the system's apt sources, and
+//! summarizes apt's error output.
 
 use std::{fs, io};
 
@@ -9,7 +10,8 @@ use super::{AptError, durable, program};
 /// At most this many sources are named in an error; the rest are counted.
 const NAMED: usize = 3;
 
-/// Adds these lines of a sources.list to the system's own sources, until the next call.
+/// Adds sources.list lines to a private copy of the system's sources, replacing the lines of the
+/// previous call.
 pub async fn bring(layout: &Layout, archives: &[String]) -> Result<(), AptError> {
     let ours = layout.sources();
     durable::remove(&ours)?;
@@ -27,11 +29,12 @@ pub async fn bring(layout: &Layout, archives: &[String]) -> Result<(), AptError>
     }
     text.push('\n');
     durable::folder(layout.state())?;
-    // An address may have a password in it. apt itself is root where it reads this; only what fetches is not.
+    // A source's URL may contain a password. apt reads the file as root, and only its download
+    // helpers drop privileges.
     durable::write_secret(&ours, &text)
 }
 
-/// What apt's errors come down to: each source once, with the reason apt gives for it.
+/// Summarizes apt's errors in one line that names each failing source once, with apt's reason.
 #[must_use]
 pub fn complaint(stderr: &str) -> String {
     let mut said: Vec<String> = Vec::new();
@@ -41,7 +44,7 @@ pub fn complaint(stderr: &str) -> String {
             said.push(text);
         }
     }
-    // "Some index files failed" and the like say nothing of their own.
+    // Prefer specific errors: general ones such as "Some index files failed" add no information.
     let specific: Vec<&String> = said.iter().filter(|text| !is_general(text)).collect();
     let said = if specific.is_empty() { said.iter().collect() } else { specific };
     if said.is_empty() {
@@ -54,11 +57,12 @@ pub fn complaint(stderr: &str) -> String {
     }
 }
 
-/// Why apt resolves nothing: with the packages that are in its way, and what takes them out of it.
+/// Explains why apt cannot resolve an upgrade, with the unmet dependencies or with a command that
+/// removes the damaged package.
 #[must_use]
 pub fn blocked(done: &Finished) -> String {
     let said = complaint(done.said());
-    // ` old-app : Depends: libssl1.0.0 but it is not installable`
+    // apt prints unmet dependencies as ` old-app : Depends: libssl1.0.0 but it is not installable`.
     let unmet = done.stdout.lines().filter(|line| line.starts_with(' ') && line.contains(" : "));
     let unmet: Vec<String> = unmet
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ").replace(" : ", ": "))
@@ -81,7 +85,7 @@ fn is_general(text: &str) -> bool {
     text.starts_with("Some index files failed") || text == "The list of sources could not be read."
 }
 
-/// One `E:` line, shortened to `source: reason` where it is about a source.
+/// Shortens one of apt's `E:` lines to `source: reason` if it is about a source.
 fn error(line: &str, all: &str) -> String {
     if let Some(rest) = line.strip_prefix("Failed to fetch ") {
         let (uri, reason) = rest.split_once("  ").unwrap_or((rest, "cannot be fetched"));
@@ -99,18 +103,20 @@ fn error(line: &str, all: &str) -> String {
     line.trim().to_owned()
 }
 
-/// The reason in `W: GPG error: SOURCE: reason` (apt 3: `W: OpenPGP signature verification failed:`).
+/// Extracts the reason from apt's `W: GPG error: SOURCE: reason` (in apt 3, `W: OpenPGP signature
+/// verification failed:`).
 fn bad_signature(all: &str, source: &str) -> Option<String> {
     let about = format!("{source}: ");
     all.lines().filter(|line| line.starts_with("W: ")).find_map(|line| {
         let (_, reason) = line.split_once(&about)?;
-        // apt 3 tells how its helper was called first.
+        // apt 3 prints how it called its signature helper before the actual error.
         let reason = reason.rsplit("error message is: ").next().unwrap_or(reason);
         Some(reason.split_whitespace().collect::<Vec<_>>().join(" "))
     })
 }
 
-/// `http://h/x ./ InRelease` and `http://h/x/./InRelease` → without the file's name.
+/// Strips the Release file's name from a source such as `http://h/x ./ InRelease` or
+/// `http://h/x/./InRelease`.
 fn site(source: &str) -> &str {
     ["InRelease", "Release"]
         .iter()

@@ -1,4 +1,5 @@
-//! Is there room for a plan, on each file system it touches, and what of it goes in where there is not?
+//! Checks that a plan fits on each file system that it touches, and selects the packages to drop if
+//! it does not.
 
 use std::{
     collections::BTreeMap,
@@ -25,47 +26,49 @@ use crate::{
     lack::{Lack, Scarce},
 };
 
-/// An unknown package has a file for so many bytes of it, about: the headers of a kernel have more than any
-/// other.
+/// The assumed average file size, to estimate how many files a new package has. It is chosen for
+/// kernel headers, which have more files than any other package.
 const BYTES_A_FILE: u64 = 4 << 10;
-/// What a kernel has in /boot: itself, its initial RAM disk, its configuration and its symbols.
+/// The number of files that a kernel has in /boot: the image, the initramfs, the configuration and
+/// the symbol map.
 const FILES_OF_KERNEL: u64 = 4;
-/// Lists, index and documents of a stage.
+/// The number of inodes reserved for a stage's package lists, index and JSON documents.
 const FILES_OF_STAGE: u64 = 40;
 
-/// What one package takes.
+/// The disk space and inodes that one package of a plan needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Size {
-    /// Its archive, and that of the version it replaces where the rollback must be secured.
+    /// The size of the .deb, plus that of the saved previous version if a rollback is required.
     archives: u64,
-    /// Unpacked.
+    /// The installed size of the new version.
     new: u64,
-    /// Unpacked, the version it replaces.
+    /// The installed size of the version that is replaced.
     old: u64,
-    /// Files that it brings.
+    /// The estimated number of files in the package.
     files: u64,
-    /// It is installed in no version.
+    /// Whether no version of the package is installed yet.
     is_new: bool,
-    /// It carries a kernel.
+    /// Whether the package contains a kernel image.
     kernel: bool,
-    /// It has the initial RAM disk recreated.
+    /// Whether installing the package regenerates the initramfs.
     ramdisk: bool,
 }
 
-/// What some packages take together.
+/// The disk space and inodes that a set of packages needs in total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Load {
     archives: u64,
     count: u64,
-    /// Growth of all packages that grow.
+    /// The total growth in bytes of the packages that grow. Packages that shrink do not reduce it.
     growth: u64,
-    /// The largest new version: dpkg unpacks it beside the old one.
+    /// The installed size of the largest new version, which dpkg unpacks next to the old one.
     largest: u64,
-    /// All new versions.
+    /// The total installed size of all new versions.
     whole: u64,
-    /// Files of packages that are new.
+    /// The number of files in newly installed packages.
     files: u64,
-    /// Those of the one with most: dpkg unpacks them beside the old ones.
+    /// The highest file count of any upgraded package, because dpkg unpacks its files next to the
+    /// old ones.
     most_files: u64,
     kernels: u64,
     ramdisk: bool,
@@ -90,7 +93,7 @@ impl Load {
         sizes.into_iter().fold(Self::default(), Self::with)
     }
 
-    /// What is in /boot of it.
+    /// Returns how many bytes the packages need in /boot.
     fn in_boot(&self, boot: Boot) -> u64 {
         let ramdisk = if self.ramdisk { boot.ramdisk } else { 0 };
         self.kernels.saturating_mul(boot.kernel).saturating_add(ramdisk)
@@ -108,8 +111,9 @@ impl Load {
     }
 }
 
-/// Refuses a plan that would run a file system full: archives to download (into `state`), growth of
-/// the system, kernels in /boot; each with something to spare. `earlier`: bytes that the rollback takes.
+/// Fails if a plan would fill a file system. It counts the downloads in the state directory, the
+/// growth of the system and new kernels in /boot, each with a safety margin, plus `rollback_bytes`
+/// for the saved packages.
 pub async fn check(layout: &Layout, plan: &Plan, earlier: u64) -> Result<(), AptError> {
     match lack(layout, plan, earlier).await? {
         None => Ok(()),
@@ -117,7 +121,7 @@ pub async fn check(layout: &Layout, plan: &Plan, earlier: u64) -> Result<(), Apt
     }
 }
 
-/// The file system that is too small for a plan, if there is one.
+/// Returns the shortage of the file system that is too small for a plan, if there is one.
 pub async fn lack(layout: &Layout, plan: &Plan, earlier: u64) -> Result<Option<Lack>, AptError> {
     let sizes = sizes(layout, plan).await?;
     let mut needs = Load::of(&sizes).needs(layout, Boot::of(layout));
@@ -125,7 +129,8 @@ pub async fn lack(layout: &Layout, plan: &Plan, earlier: u64) -> Result<Option<L
     file_system::lack(needs)
 }
 
-/// Refuses a plan that there is no room for beside all that it replaces: a snapshot keeps that.
+/// Fails if the new versions do not fit in addition to the files that they replace, which a file
+/// system snapshot keeps.
 pub(crate) async fn check_beside(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let load = Load::of(&sizes(layout, plan).await?);
     let bytes = load.whole.saturating_add(load.in_boot(Boot::of(layout)));
@@ -137,7 +142,8 @@ pub(crate) async fn check_beside(layout: &Layout, plan: &Plan) -> Result<(), Apt
     }
 }
 
-/// Deletes the kept rollback of the last update, if it lies on the file system that is too small.
+/// Deletes the data kept for rolling back the last update, if it is on the file system that is too
+/// small.
 pub(crate) fn make_room(layout: &Layout, lack: Option<&Lack>) -> Result<(), AptError> {
     if lack.is_some_and(|lack| lack.mount == mount_point(&layout.plans())) {
         plans::discard_kept(layout, "the next update needs the space")?;
@@ -150,15 +156,16 @@ async fn refuse(layout: &Layout, lack: Lack) -> Result<(), AptError> {
     Err(AptError::Space { lack, remedies })
 }
 
-/// Why the versions that a plan replaces are not kept.
+/// Returns the message that a plan's previous versions are not saved for lack of disk space.
 pub(crate) async fn no_room_for_way_back(layout: &Layout, lack: &Lack) -> String {
     let remedies = and(&remedies(layout, lack).await);
     format!("{} has no room for it{remedies}", lack.mount.display())
 }
 
-/// The packages of a plan that there is no room for, each with the reason, `most` at most: what is left out
-/// may take others with it. Security updates come before others, and small ones before large ones.
-/// If plans without a rollback are refused, it must fit too.
+/// Selects the packages of a plan that do not fit on disk, each with the reason. At most
+/// `max_dropped` are returned, because dropping one may also drop its dependents. Security updates
+/// get space first, then small packages before large ones. If plans without a rollback are refused,
+/// the rollback must fit too.
 pub(super) async fn too_much(
     layout: &Layout,
     plan: &Plan,
@@ -203,7 +210,8 @@ pub(super) async fn too_much(
     Ok(out)
 }
 
-/// It names no number that changes from one look to the next.
+/// Returns the reason for dropping a package that does not fit. The text omits figures such as the
+/// free space, which change from one update check to the next.
 fn objection(
     layout: &Layout,
     lack: &Lack,
@@ -223,7 +231,8 @@ fn objection(
     Objection::new(Code::Space, format!("{mount} has no room for it: it takes {much}{remedies}"))
 }
 
-/// The space that a new stage may free: older stages, and the kept rollback.
+/// Returns the space that a new stage may free by deleting older stages and the last update's
+/// rollback data.
 fn staged(layout: &Layout) -> Result<Need, AptError> {
     let mut taken = Need::new(layout.plans(), 0);
     for id in plans::all(layout)? {
@@ -235,7 +244,8 @@ fn staged(layout: &Layout) -> Result<Need, AptError> {
     Ok(taken)
 }
 
-/// What an admin can do about it.
+/// Suggests commands with which an administrator can free space on the file system that is too
+/// small.
 async fn remedies(layout: &Layout, lack: &Lack) -> Vec<String> {
     let mut remedies = Vec::new();
     let old_kernels = old_kernels(layout, &lack.mount).await;
@@ -252,19 +262,19 @@ async fn remedies(layout: &Layout, lack: &Lack) -> Vec<String> {
     remedies
 }
 
-/// The kernels that apt would remove as no longer needed, if they lie on that file system: never the
-/// running one, nor the one before.
+/// Returns the kernels that `apt-get autoremove` would remove, if /boot is on the file system at
+/// `mount`. apt spares the running kernel and the previous one.
 async fn old_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
     if mount_point(&layout.at("boot")) != mount {
         return Vec::new();
     }
     let ask = old_kernels::unneeded(layout).finish().await;
-    // A hint for people: where apt does not give it, the refusal stands without.
+    // The list is only a hint for the administrator, so ignore apt's failures.
     let found = ask.ok().and_then(|done| simulation::parse(&done.stdout).ok()).unwrap_or_default();
     found.removes.into_iter().filter(|name| is_kernel(name)).collect()
 }
 
-/// What each package of a plan takes, by the lists and by dpkg's record.
+/// Estimates the footprint of each package of a plan from the package lists and dpkg's database.
 async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
     let exact = plan.packages.iter().map(super::installed::exact_name);
     let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
@@ -300,12 +310,12 @@ async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
     Ok(plan.packages.iter().map(size).collect())
 }
 
-/// What the largest kernel takes in /boot, which the next one will, too.
+/// The space that the largest installed kernel takes in /boot, as an estimate for the next kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Boot {
-    /// With all that is there for it.
+    /// The size of all files of one kernel, including its initramfs.
     kernel: u64,
-    /// Its initial RAM disk, of which a second one is made before the first is replaced.
+    /// The size of the largest initramfs. Its replacement is written before the old one is deleted.
     ramdisk: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Staging: downloads a plan, verifies every byte, and proves that it can be applied offline.
+//! Stages a plan: downloads its packages, verifies their digests, and checks that apt can install
+//! them offline.
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan, Removal};
 use lockkeeper_host::layout::Layout;
@@ -12,17 +13,19 @@ use super::{
     space, way_back,
 };
 
-/// Are the stage of a plan and the rollback of it as they were made?
+/// Returns whether a plan's staged packages and the packages saved for its rollback are intact.
 pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
     repository::verify(&Repository::stage(layout, plan)).await.is_ok()
         && way_back::is_secured(layout, plan).await
 }
 
-/// Fills the stage of a plan, and secures the rollback of it, if there is room for that as well.
+/// Downloads and verifies a plan's packages, and saves the previous versions for a rollback if they
+/// fit on disk too.
 pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let saved_bytes = way_back::bytes(layout, plan).await?;
     if space::lack(layout, plan, saved_bytes).await?.is_some() {
-        // An older stage is of use until there is a newer one, unless it is in its way.
+        // An older stage stays useful until the new one is complete, so delete it only when its
+        // space is needed.
         plans::prune(layout, &plan.id)?;
         space::make_room(layout, space::lack(layout, plan, saved_bytes).await?.as_ref())?;
     }
@@ -42,7 +45,8 @@ pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     }
 }
 
-/// Makes apt show that the stage alone, without network, gives exactly the plan.
+/// Checks with a simulation that apt installs exactly the plan from the stage alone, without
+/// network access.
 pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     let stage = &Repository::stage(layout, plan);
     repository::build(layout, stage).await?;
@@ -53,7 +57,8 @@ pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     }
 }
 
-/// How a simulation differs from a set of changes and removals; `None` when it is exactly that.
+/// Compares a simulation with the expected changes and removals. Returns `None` if they match
+/// exactly.
 #[must_use]
 pub(crate) fn difference(
     wanted: &[PackageChange],

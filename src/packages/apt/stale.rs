@@ -1,7 +1,8 @@
-//! Keeps the old lists of broken sources away from apt, which would go on using them.
+//! Hides the outdated package lists of broken sources from apt, which would otherwise keep using
+//! them.
 //!
 //! The files are not deleted: apt compares the next Release file with the old one, and the lists
-//! show which packages the admin's pins reserve for a source.
+//! show which packages the administrator has pinned to a source.
 
 use std::path::Path;
 
@@ -13,8 +14,8 @@ use super::{
     targets::Target,
 };
 
-/// Hides these lists until the next refresh. Returns what apt knew of the installed packages while
-/// it still saw them; nothing if no list is stale.
+/// Hides the `stale` package lists until the next refresh. Returns apt's policy for the installed
+/// packages from before the lists were hidden, or an empty table if no list is stale.
 pub(super) async fn hide(layout: &Layout, stale: &[Target]) -> Result<Known, AptError> {
     if stale.is_empty() {
         return Ok(Known::default());
@@ -22,7 +23,8 @@ pub(super) async fn hide(layout: &Layout, stale: &[Target]) -> Result<Known, Apt
     let installed = installed::query(layout).await?;
     let names = installed.iter().map(|package| format!("{}:{}", package.name, package.arch));
     let before = releases::look_up(layout, names).await?;
-    // A list may be compressed. Release files stay: `APT::Default-Release` must match one.
+    // A list's file may have a compression suffix. Release files stay visible, because
+    // `APT::Default-Release` must match one.
     let is_stale = |file: &Path| {
         let plain = file.with_extension("");
         stale.iter().any(|target| target.list == file || target.list == plain)

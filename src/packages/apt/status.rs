@@ -1,4 +1,4 @@
-//! dpkg's status as apt is to see it: copies with other holds than the admin's.
+//! Produces copies of dpkg's status file with holds added or removed, for apt simulations.
 
 use std::fs;
 
@@ -6,12 +6,13 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, control};
 
-/// The status without any hold.
+/// Returns the content of dpkg's status file with all holds removed.
 pub(crate) fn without_holds(layout: &Layout) -> Result<String, AptError> {
     Ok(with_want(&read(layout)?, |_| Some(("hold", "install"))))
 }
 
-/// The status with a hold on the packages (name, architecture) that `on` says.
+/// Returns the content of dpkg's status file with a hold on each package whose name and
+/// architecture `should_hold` accepts.
 pub fn holding(layout: &Layout, on: impl Fn(&str, &str) -> bool) -> Result<String, AptError> {
     let held = |stanza: &str| {
         let name = control::field(stanza, "Package")?;
@@ -27,7 +28,8 @@ fn read(layout: &Layout) -> Result<String, AptError> {
     Ok(String::from_utf8_lossy(&status).into_owned())
 }
 
-/// Each stanza with the first word of its `Status` changed, where it is as `change` expects.
+/// Changes the selection state, which is the first word of `Status`, in each stanza for which
+/// `change` returns the current and the new state.
 fn with_want<'a>(status: &str, change: impl Fn(&str) -> Option<(&'a str, &'a str)>) -> String {
     let stanzas = status.split_inclusive("\n\n").map(|stanza| {
         let Some((from, to)) = change(stanza) else { return stanza.to_owned() };

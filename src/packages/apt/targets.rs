@@ -1,4 +1,5 @@
-//! The package lists that apt would fetch (`apt-get indextargets`).
+//! Lists the package indexes that apt would download for the system's sources (`apt-get
+//! indextargets`).
 
 use std::{
     fs,
@@ -9,22 +10,23 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get, entries::Entry};
 
-/// One list of packages, as the system's sources name it.
+/// One `Packages` index that the system's sources refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// What names it.
+    /// The sources file and the entry in it that refers to the index.
     pub entry: Entry,
-    /// Where the archive's Release file is (`http://deb.example.com/debian/dists/bookworm/`).
+    /// The URL of the directory with the repository's Release file
+    /// (`http://deb.example.com/debian/dists/bookworm/`).
     pub base: String,
-    /// How apt names the archive in its messages (`http://deb.example.com/debian bookworm`).
+    /// The repository's name in apt's messages (`http://deb.example.com/debian bookworm`).
     pub name: String,
-    /// What the names of its files among the lists begin with.
+    /// The common path prefix of the repository's files in the lists directory.
     pub files: String,
-    /// The list's file, without the extension of its compression.
+    /// The local path of the index, without a compression suffix.
     pub list: PathBuf,
 }
 
-/// apt cannot read the sources.
+/// apt's error output when it cannot parse the sources files.
 #[derive(Debug)]
 pub(super) struct BadSources {
     pub stderr: String,
@@ -32,8 +34,8 @@ pub(super) struct BadSources {
 
 const FIELDS: &str = "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)";
 
-/// All lists that the system's sources name, fetched or not; or apt's errors if it cannot read the
-/// sources.
+/// Returns all package indexes of the system's sources, downloaded or not, or apt's errors if it
+/// cannot parse the sources.
 pub(super) async fn all(layout: &Layout) -> Result<Result<Vec<Target>, BadSources>, AptError> {
     let query = apt_get::with_our_lists(layout, "apt-get")
         .args(["indextargets", "--no-release-info", "--format", FIELDS])
@@ -59,7 +61,7 @@ fn target(line: &str) -> Option<Target> {
     })
 }
 
-/// Removes `user:password@` from each address in a text. apt does so only in some of its messages.
+/// Removes `user:password@` from each URL in a text. apt does so only in some of its messages.
 pub(super) fn without_credentials(text: &str) -> String {
     let parts = text.split("://").enumerate().map(|(index, part)| {
         let end = part.find(|letter: char| letter == '/' || letter.is_whitespace());
@@ -72,19 +74,20 @@ pub(super) fn without_credentials(text: &str) -> String {
 }
 
 impl Target {
-    /// Its packages are on one of several servers.
+    /// Returns whether the repository is served from a list of mirrors.
     pub(crate) fn has_mirrors(&self) -> bool {
         self.base.starts_with("mirror")
     }
 
-    /// Is a line of apt's about this archive?
+    /// Returns whether a line of apt's output refers to this repository.
     pub(crate) fn is_named_in(&self, line: &str) -> bool {
         let mut names = [" ", "/"].iter().map(|next| format!("{}{next}", self.name));
         line.contains(&self.base) || names.any(|name| line.contains(&name))
     }
 }
 
-/// The host that packages are fetched from, or each that they may be, with a space between them.
+/// Returns the host name in a repository's URI. For a mirror list, returns all its hosts, separated
+/// by spaces.
 pub(super) fn sites(uri: &str) -> String {
     let host = |uri: &str| {
         let (_, rest) = uri.split_once("://")?;

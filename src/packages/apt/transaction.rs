@@ -1,4 +1,4 @@
-//! The transaction: installs a staged plan, offline, and judges the result by dpkg's own record.
+//! Installs a staged plan offline, and judges the result by dpkg's database.
 
 use std::{io::Write as _, time::Duration};
 
@@ -22,7 +22,8 @@ use super::{
 };
 use crate::{Refusal, faulty, log::Log};
 
-/// A transaction that may begin: everything has been verified, and other package managers wait.
+/// An installation that is ready to run: the stage is verified, and other package managers are
+/// locked out.
 #[derive(Debug)]
 pub struct Ready {
     plan: Plan,
@@ -31,10 +32,11 @@ pub struct Ready {
     _lock: DailyLock,
 }
 
-/// Verifies the stage, waits for other package managers (for `lock_limit` in all), finishes what an
-/// interrupted dpkg left behind, and makes apt show that exactly the rest of the plan comes next.
+/// Prepares an installation: verifies the stage, waits up to `lock_timeout` for other package
+/// managers, finishes an interrupted dpkg run, and checks with a simulation that apt would install
+/// exactly the rest of the plan.
 ///
-/// An error, or a refusal, means that the plan has not been begun.
+/// After an error or a refusal, the installation has not begun.
 pub async fn prepare(
     layout: &Layout,
     id: &PlanId,
@@ -79,14 +81,16 @@ pub async fn prepare(
     Ok(Ok(Ready { plan, before, log, _lock: lock }))
 }
 
-/// How often apt is run in one attempt: a dpkg that was killed leaves a package half unpacked, which
-/// only its archive repairs.
+/// The maximum number of apt runs in one attempt. A killed dpkg leaves a package half unpacked,
+/// which only another installation of its .deb repairs.
 const ROUNDS: u32 = 2;
 
-/// An apt-get that was killed, for lack of memory say, leaves a dpkg that goes on: how long that is waited for.
+/// How long to wait for a dpkg that keeps running after its apt-get was killed, for example for
+/// lack of memory.
 const ORPHAN: Duration = Duration::from_secs(3600);
 
-/// Installs. What apt's exit code says is no more than a hint.
+/// Installs the prepared plan. The outcome is judged by dpkg's database, and apt's exit code is
+/// only a hint.
 pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError> {
     let stage = Repository::stage(layout, &ready.plan);
     for round in 1..=ROUNDS {
@@ -95,16 +99,16 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
         if !status.success()
             && let Some(held) = locks::free(layout, ORPHAN).await?
         {
-            tracing::warn!("dpkg goes on without apt-get: {held}");
+            tracing::warn!("apt-get has exited, but dpkg is still running: {held}");
         }
         if status.success() || repair::snapshot(layout).await? == ready.before {
             break;
         }
-        // Another round would run the script that hung again.
+        // A maintainer script was killed because it hung, and another round would run it again.
         if faults::script_was_killed(&ready.log.read_for_errors()) {
             break;
         }
-        tracing::warn!(%status, round, "apt-get did not finish; finishing what can be");
+        tracing::warn!(%status, round, "apt-get failed; finishing the remaining work with dpkg");
         repair::unpack_damaged(layout, &stage, &ready.log.file).await?;
         repair::configure(layout, &ready.log.file).await?;
         let next = repository::simulate(layout, &stage).await;
@@ -124,17 +128,18 @@ pub async fn install(layout: &Layout, ready: Ready) -> Result<Outcome, AptError>
         let memory =
             faulty::recall(layout).map(|memory| memory.with(&ready.plan, &blamed, clock::wall()));
         if let Err(error) = memory.and_then(|memory| faulty::remember(layout, &memory)) {
-            tracing::warn!("who is to blame is not remembered: {}", chain(&error));
+            tracing::warn!("cannot record which packages failed: {}", chain(&error));
         }
     }
-    // This line also dates the end of the transaction, for the record that follows.
+    // Writing this line also updates the log's mtime, which marks the end of the transaction for
+    // the `after` manifest.
     let _ = writeln!(&ready.log.file, "lockkeeper: dpkg has finished");
     let started = clock::since_boot();
     match capture::after_installation(layout, &ready.plan.id) {
         Ok(()) => log_duration(&ready.log, "recorded the state after the update", started),
-        // A rollback tries again.
+        // Not fatal: a rollback records the state itself if the manifest is missing.
         Err(error) => {
-            tracing::warn!("the state after the update is not recorded: {}", chain(&error));
+            tracing::warn!("cannot record the state after the update: {}", chain(&error));
         }
     }
     Ok(outcome)
@@ -145,8 +150,9 @@ fn log_duration(log: &Log, what: &str, started: Duration) {
     let _ = writeln!(&log.file, "lockkeeper: {what} in {milliseconds} ms");
 }
 
-/// The first package that has neither the version it had when the plan was made nor the plan's: the
-/// rollback would not lead to what was there before. One that is not complete is none of them.
+/// Refuses the plan if a package is at neither its version from planning time nor the planned
+/// version, because a rollback would then not restore the previous state. Partly installed packages
+/// are ignored.
 fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<Refusal> {
     let mut removes = plan.removes.iter().filter_map(|going| {
         let now = installed::there(have, going).filter(|have| have.is_complete())?;
@@ -168,7 +174,8 @@ fn moved_on(plan: &Plan, have: &[installed::Installed]) -> Option<Refusal> {
     changed.or_else(|| removes.next())
 }
 
-/// What an admin has done since, as far as it can be seen in dpkg's record.
+/// Explains an unexpected simulation result by a change since staging, such as a removed or held
+/// package, if dpkg's database shows one.
 fn cause(
     plan: &Plan,
     have: &[installed::Installed],
@@ -189,7 +196,8 @@ fn cause(
     Refusal::Differs(difference)
 }
 
-/// Is apt about to do anything but the rest of the plan?
+/// Compares apt's simulation with the part of the plan that is not installed yet. Returns `None` if
+/// they match.
 fn surprise(
     plan: &Plan,
     have: &[installed::Installed],
@@ -199,7 +207,7 @@ fn surprise(
         installed::find(have, p).is_some_and(|have| have.version == p.to && !have.reinstall)
     };
     let (there, missing): (Vec<_>, Vec<_>) = plan.packages.iter().cloned().partition(at_version);
-    // What is unpacked already may be unpacked again; that changes no version.
+    // apt may unpack an already unpacked package again, which changes no version.
     next.installs.retain(|install| {
         !there
             .iter()
@@ -210,7 +218,7 @@ fn surprise(
     stage::difference(&missing, &still, &next)
 }
 
-/// The part of a reason that is spent on the states of packages.
+/// How many bytes of a failure reason may be used for the states of packages.
 const PACKAGES_BYTES: usize = 140;
 
 fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) -> Outcome {
@@ -228,7 +236,7 @@ fn judge(lacks: Vec<String>, before: &Snapshot, after: &Snapshot, said: &str) ->
         let reason = if said.is_empty() { "apt changed nothing" } else { said };
         return Outcome::Refused { reason: reason.to_owned() };
     }
-    // The packages that failed come before those that wait for them.
+    // List the failed packages before the packages that only wait for them.
     wrong.sort_by_key(|sentence| !sentence.contains(" is half-"));
     let mut reason = reason::list(&wrong, PACKAGES_BYTES);
     if !said.is_empty() {
@@ -259,7 +267,7 @@ mod tests {
     fn a_package_outside_the_plan_that_broke_is_a_failure() {
         let after = snapshot(2, &["other 1 is triggers-pending"]);
         let Outcome::Failed { reason } = judge(vec![], &snapshot(1, &[]), &after, "") else {
-            panic!("not failed");
+            panic!("expected a failed outcome");
         };
         assert_eq!(reason, "other 1 is triggers-pending");
     }

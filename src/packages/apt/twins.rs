@@ -1,7 +1,8 @@
-//! One version in several archives, of which only some are wanted: is it the same file?
+//! Finds out whether a version that both an allowed and a disallowed repository offer is the same
+//! file in both.
 //!
-//! To apt it is one version, and it says only where it would take it from. So it is asked once more, with
-//! lists in which the other archives have no packages.
+//! apt treats the copies as one version, and only reports the one that it would download. So it is
+//! queried again, with the package lists of the disallowed repositories hidden.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -13,7 +14,8 @@ use super::{
     uris::{self, Uri},
 };
 
-/// The files that the wanted archives have of these `name:arch=version`, as their signed indexes say.
+/// Returns the files that the allowed repositories offer for each `name:arch=version` in `exact`,
+/// according to their signed indexes.
 pub(super) async fn wanted(
     layout: &Layout,
     rules: &Rules,
@@ -26,14 +28,14 @@ pub(super) async fn wanted(
     let lists = format!("Dir::State::Lists={}", dir.display());
     let apt_get = apt_get::with_our_lists(layout, "apt-get")
         .args(["-o", &lists])
-        // What it has read of all lists is not meant.
+        // Bypass apt's cache, which was built from all lists.
         .args(["-o", "Dir::Cache::pkgcache="]);
     let found = uris::ask(apt_get, exact).await;
     durable::remove(&dir)?;
     found
 }
 
-/// The files of our lists that are the indexes of archives that are not wanted.
+/// Returns the paths of the private package lists that belong to disallowed repositories.
 async fn unwanted(layout: &Layout, rules: &Rules) -> Result<BTreeSet<String>, AptError> {
     let archives = releases::sources(layout).await?;
     let format = "$(DESCRIPTION)\t$(FILENAME)";
@@ -43,7 +45,7 @@ async fn unwanted(layout: &Layout, rules: &Rules) -> Result<BTreeSet<String>, Ap
         .await?;
     let is_unwanted = |line: &str| {
         let (name, file) = line.split_once('\t')?;
-        // An archive that apt does not know has nothing to say.
+        // A repository that is missing from `apt-cache policy` counts as disallowed.
         let wanted = archives.get(name).is_some_and(|source| rules.wants(&source.release));
         (!wanted).then(|| file.to_owned())
     };

@@ -1,5 +1,5 @@
-//! etckeeper where it is told to leave commits to people (`AVOID_COMMIT_BEFORE_INSTALL=1`): while something in /etc
-//! is not committed, it refuses every installation.
+//! Detects that etckeeper would block an installation. With `AVOID_COMMIT_BEFORE_INSTALL=1`, it
+//! refuses every installation while /etc has uncommitted changes.
 
 use std::{fs, time::Duration};
 
@@ -8,10 +8,11 @@ use lockkeeper_host::layout::Layout;
 use super::program;
 use crate::Refusal;
 
-/// It only looks.
+/// The timeout for `etckeeper unclean`, which only reads /etc.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Refuses if etckeeper would. If that cannot be determined, etckeeper itself reports it before dpkg starts.
+/// Returns a refusal if etckeeper would block the installation. If that cannot be determined,
+/// etckeeper itself reports it before dpkg starts.
 pub(super) async fn against(layout: &Layout) -> Option<Refusal> {
     let settings = fs::read_to_string(layout.at("etc/etckeeper/etckeeper.conf")).ok()?;
     if !refuses(&settings) {

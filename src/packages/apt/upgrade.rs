@@ -1,4 +1,5 @@
-//! Is somebody upgrading this machine to another release? What was there is remembered beside the plans.
+//! Detects that the machine is being upgraded to another release of its distribution. The result of
+//! the previous detection is stored next to the plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use lockkeeper_host::{layout::Layout, os_release::distribution, state_file};
 
 use super::{AptError, durable, installed, releases, repair};
 
-/// Looks at the sources as the private lists have them, and remembers.
+/// Returns the release upgrade in progress, if any, judging by the sources in the private lists.
+/// Stores the result for the next call.
 pub async fn look(layout: &Layout) -> Result<Option<Upgrade>, AptError> {
     let before = recall(layout)?;
     let sources: Vec<_> = releases::sources(layout).await?.into_values().collect();
@@ -29,18 +31,19 @@ pub async fn look(layout: &Layout) -> Result<Option<Upgrade>, AptError> {
     Ok(now.upgrade().cloned())
 }
 
-/// What is remembered; `None` where nobody has looked yet.
+/// Loads the stored result of the last release upgrade detection, or `None` if there has been none.
 pub fn recall(layout: &Layout) -> Result<Option<Memory>, AptError> {
     Ok(state_file::read(&layout.release(), SCHEMA)?)
 }
 
-/// Writes that down.
+/// Stores the result of a release upgrade detection.
 pub fn remember(layout: &Layout, memory: &Memory) -> Result<(), AptError> {
     durable::folder(&layout.plans())?;
     Ok(state_file::write(&layout.release(), memory)?)
 }
 
-/// How what is installed compares with archives of these releases.
+/// Counts the installed packages that already come from the releases in `to`, and those for which
+/// these releases have a newer version.
 async fn ages(layout: &Layout, to: &BTreeSet<String>) -> Result<Ages, AptError> {
     let installed = installed::query(layout).await?;
     let there = installed.into_iter().filter(|package| !package.is_gone());

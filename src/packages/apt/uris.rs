@@ -1,29 +1,27 @@
-//! What `apt-get --print-uris download` names: one file of an archive a line.
+//! Looks up the URL, size and digest of package files with `apt-get --print-uris download`.
 
 use lockkeeper_core::digest::is_sha256;
 use lockkeeper_host::{command::Command, layout::Layout};
 
 use super::{AptError, apt_get, sources};
 
-/// One file apt would download.
+/// One .deb file that apt would download.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_field_names, reason = "apt calls both the line and its first field so")]
 pub(crate) struct Uri {
-    /// Where the file is.
     pub uri: String,
-    /// Package name, without architecture.
+    /// The package name, without architecture.
     pub name: String,
-    /// Version.
     pub version: String,
-    /// Debian architecture, or a [variant](super::variants) of it.
+    /// The Debian architecture, or a [CPU variant](super::cpu_variants) of it.
     pub arch: String,
-    /// Bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// SHA-256 in lower-case hex, if the source has one.
+    /// The file's SHA-256 in lower-case hex, if the repository provides one.
     pub sha256: Option<String>,
 }
 
-/// What apt would download for these `name:arch=version`, by the private lists.
+/// Returns the files that apt would download for each `name:arch=version` in `exact`, using the
+/// private lists.
 pub(crate) async fn look_up(
     layout: &Layout,
     exact: impl Iterator<Item = String>,
@@ -31,7 +29,8 @@ pub(crate) async fn look_up(
     ask(apt_get::with_our_lists(layout, "apt-get"), exact).await
 }
 
-/// The same by the lists that `apt_get` is told of.
+/// Like [`query_downloads`], but with the package lists that the `apt_get` command is configured
+/// for.
 pub(super) async fn ask(
     apt_get: Command,
     exact: impl Iterator<Item = String>,
@@ -46,7 +45,7 @@ pub(super) async fn ask(
     Err(AptError::Said { doing: "looking up the digests", said: sources::complaint(done.said()) })
 }
 
-/// Reads the lines `'URI' NAME_VERSION_ARCH.deb SIZE HASH:…`.
+/// Parses apt's lines of the form `'URI' NAME_VERSION_ARCH.deb SIZE HASH:…`.
 pub fn parse(text: &str) -> Result<Vec<Uri>, AptError> {
     text.lines()
         .filter(|line| line.starts_with('\''))
@@ -76,7 +75,7 @@ fn uri(line: &str) -> Option<Uri> {
     })
 }
 
-/// apt writes `:` (and `_`) in file names as `%3a` (`%5f`).
+/// Decodes a version from a file name, in which apt writes `:` as `%3a` and `_` as `%5f`.
 fn unquote(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut plain = parts.next()?.to_owned();

@@ -1,4 +1,4 @@
-//! CPU variants of an architecture, such as `amd64v3` (apt 3.1 and later).
+//! Handles CPU variants of an architecture, such as `amd64v3` (apt 3.1 and later).
 //!
 //! A variant is a second build of a version. Its `Architecture` is still `amd64`, and so is the
 //! architecture in apt's simulations and in our plans. Only the field `Architecture-Variant` and
@@ -8,7 +8,7 @@ use lockkeeper_host::layout::Layout;
 
 use super::{AptError, control, program};
 
-/// The variants that the system's apt takes, the preferred one first.
+/// Returns the CPU variants that the system's apt accepts, the preferred one first.
 pub async fn enabled(layout: &Layout) -> Result<Vec<String>, AptError> {
     // `APT::Architecture-Variants` may be "auto", and apt reports its choice only in debug output.
     let query = program::program(layout, "apt-get")
@@ -22,13 +22,13 @@ fn parse_enabled(stderr: &str) -> Vec<String> {
     names.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
-/// The variant of a control stanza; empty for the plain build.
+/// Returns the CPU variant in a control stanza, or an empty string for the plain build.
 pub(super) fn of_stanza(stanza: &str) -> &str {
     control::field(stanza, "Architecture-Variant").unwrap_or_default()
 }
 
-/// Selects the file for `arch` among the files of one package version. Each comes with the last
-/// part of its name, which is an architecture or a variant.
+/// Selects the file for `arch` among the files of one package version. Each file is paired with the
+/// last part of its name, which is an architecture or a CPU variant.
 pub(super) fn select_file<'a, T>(
     files: impl Iterator<Item = (&'a str, T)>,
     arch: &str,
@@ -36,7 +36,8 @@ pub(super) fn select_file<'a, T>(
     let files: Vec<_> = files.collect();
     let exact = files.iter().position(|(label, _)| *label == arch);
     let variant = || files.iter().position(|(label, _)| label.starts_with(arch));
-    // A variant need not be named after its architecture.
+    // A variant's name need not start with its architecture, so accept the file if there is only
+    // one.
     let only = || (files.len() == 1).then_some(0);
     let index = exact.or_else(variant).or_else(only)?;
     files.into_iter().nth(index).map(|(_, file)| file)

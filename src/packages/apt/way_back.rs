@@ -1,6 +1,7 @@
-//! Saves the packages that a plan replaces or removes, while the plan is staged.
+//! Saves the packages that a plan replaces or removes, so that it can be rolled back. This happens
+//! during staging.
 //!
-//! Archives drop superseded versions, so the packages are rebuilt from what is installed
+//! Repositories drop superseded versions, so the packages are rebuilt from the installed files
 //! ([`super::exact`]). They may contain secrets, so only root may enter their directory.
 
 use lockkeeper_core::{
@@ -25,16 +26,17 @@ use crate::{
     way_back::{Earlier, How, WayBack},
 };
 
-/// The argument of `lockkeeper-executor` that runs [`save_here`] for a plan.
+/// The subcommand of `lockkeeper-executor` that runs [`save_in_process`] for a plan.
 pub const VERB: &str = "save-packages";
 
-/// About how many bytes the saved version of a package takes.
+/// Estimates the size in bytes of a package's saved previous version.
 #[must_use]
 pub(crate) fn bytes_of(have: &[Installed], package: &PackageChange) -> u64 {
     installed::find(have, package).filter(|have| !have.is_gone()).map_or(0, |have| have.bytes)
 }
 
-/// About how many bytes the whole rollback of a plan takes, with the copy of `/etc`.
+/// Estimates the size in bytes of all data saved for a plan's rollback, including the copy of
+/// `/etc`.
 pub async fn bytes(layout: &Layout, plan: &Plan) -> Result<u64, AptError> {
     let have = installed::query(layout).await?;
     let removed: Vec<PackageChange> = plan.removes.iter().map(Removal::reversed).collect();
@@ -42,10 +44,12 @@ pub async fn bytes(layout: &Layout, plan: &Plan) -> Result<u64, AptError> {
     Ok(packages.fold(file_system::taken_by(&layout.at("etc")).bytes(), u64::saturating_add))
 }
 
-/// Saves the packages, durably. One that cannot be saved is recorded with the reason, and is no error.
+/// Durably saves the previous versions of a plan's packages. A package that cannot be saved is
+/// recorded with the reason, and is not an error.
 pub async fn save(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     if layout.is_running_system() && !command::has_network() {
-        // We are in the executor's sandbox, which hides the kernel's modules.
+        // We are in the executor's sandbox, which hides the kernel modules, so save the packages in
+        // a separate unit.
         let program = command::own_program().map_err(AptError::io("find", "/proc/self/exe"))?;
         let save = Command::new(&program.to_string_lossy()).args([VERB, plan.id.as_str()]);
         save.in_save_unit().output().await?;
@@ -58,7 +62,7 @@ pub async fn save(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
     Ok(())
 }
 
-/// [`save`], in this process.
+/// Does the work of [`save_previous_versions`] in the current process.
 pub async fn save_here(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     let plan = plans::load(layout, id)?;
     match write(layout, &plan, None).await {
@@ -94,7 +98,8 @@ async fn write(layout: &Layout, plan: &Plan, left_out: Option<&str>) -> Result<(
     let automatic = removals::automatic(layout, &plan.removes).await?;
     let back = WayBack { packages, removed, automatic, broken, replaced: Vec::new() };
     let saved = Repository::back(layout, &plan.id, back.changes());
-    // We hold no lock, and a package that dpkg has changed meanwhile would be a mix of two versions.
+    // We hold no lock, so dpkg may have changed a package meanwhile. Its saved copy would then mix
+    // two versions.
     let now = installed::query(layout).await?;
     if let Some(changed) =
         saved.packages().iter().find(|p| installed::find(&have, p) != installed::find(&now, p))
@@ -107,7 +112,8 @@ async fn write(layout: &Layout, plan: &Plan, left_out: Option<&str>) -> Result<(
     plans::set_way_back(layout, &plan.id, &back)
 }
 
-/// The change from the plan's version of a package to the one it replaces, still without a digest.
+/// Returns the change that reverts a package from the planned to the previous version, without
+/// digest or size. Returns `None` for a new package.
 fn previous(package: &PackageChange, have: &[Installed]) -> Option<PackageChange> {
     let from = package.from.clone()?;
     let have = installed::find(have, package).filter(|have| have.version == from);
@@ -122,7 +128,8 @@ fn previous(package: &PackageChange, have: &[Installed]) -> Option<PackageChange
     })
 }
 
-/// `status` is the output of `dpkg-query --status`.
+/// Rebuilds one installed package, and returns how a rollback can restore it. `status` is the
+/// output of `dpkg-query --status`.
 fn rebuild(
     layout: &Layout,
     id: &PlanId,
@@ -155,10 +162,11 @@ fn rebuild(
     })
 }
 
-/// Whether the saved packages of a staged plan are intact, and are the versions that it replaces.
+/// Returns whether the saved packages of a staged plan are intact, and are the versions that the
+/// plan replaces.
 pub async fn is_secured(layout: &Layout, plan: &Plan) -> bool {
     let Ok(Some(back)) = plans::way_back(layout, &plan.id) else { return false };
-    // Version 0.1 could not save many packages that we can.
+    // lockkeeper 0.1 failed to save many packages that this version can, so save its plans again.
     let can_do_better = !staging::has_manifest(layout, &plan.id)
         && !back.missing().is_empty()
         && plans::attempts(layout, &plan.id, Way::There).is_ok_and(|started| started == 0);

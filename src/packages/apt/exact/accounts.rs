@@ -1,6 +1,7 @@
 //! Finds the users and groups that an update has added, and that a rollback must keep.
 //!
-//! The number of a removed account is given to the next new one, which would then own the old one's files.
+//! The next new account would reuse the ID of a removed account, and would then own that account's
+//! files.
 
 use std::{
     collections::BTreeSet,
@@ -14,26 +15,29 @@ use lockkeeper_host::{clock, mounts};
 
 use super::records::{Format, Records};
 
-/// The machine is out of service during the search. When it takes longer than this, all accounts stay.
+/// The time limit for searching files owned by new accounts, during which the machine is out of
+/// service. If it expires, all accounts are kept.
 const SEARCH_LIMIT: Duration = Duration::from_secs(15);
-/// These are numbers of people (Debian Policy, 9.2.2). No package adds such an account.
+/// The IDs of regular user accounts (Debian Policy 9.2.2). Packages never add such an account.
 const PEOPLE: std::ops::Range<u32> = 1000..60_000;
-/// File systems that are searched. Others have no files of their own, or are on the network and may hang.
+/// The file system types that are searched for an account's files. Other types are virtual, or are
+/// on the network and may hang.
 const LOCAL: [&str; 13] = [
     "bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "overlay", "reiserfs", "rootfs",
     "tmpfs", "xfs", "zfs",
 ];
 
-/// A user or a group.
+/// A user from `/etc/passwd`, or a group from `/etc/group`.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub name: String,
     id: u32,
-    /// A user's primary group.
+    /// The ID of a user's primary group; `None` for a group.
     group: Option<u32>,
 }
 
-/// The accounts in the content `now` of `/etc/passwd` or `/etc/group` that are not in `before`.
+/// Compares two versions of `/etc/passwd` or `/etc/group`, and returns the accounts that are only
+/// in `now`.
 pub(crate) fn added(before: &[u8], now: &[u8]) -> Vec<Account> {
     let (before, now) =
         (Records::parse(Format::Accounts, before), Records::parse(Format::Accounts, now));
@@ -49,8 +53,9 @@ pub(crate) fn added(before: &[u8], now: &[u8]) -> Vec<Account> {
         .collect()
 }
 
-/// Removes the accounts that nothing uses from `users` and `groups`. `overrides` is the content of dpkg's
-/// `statoverride`: dpkg refuses to run if it names an unknown account. `own` is our state directory.
+/// Drops the accounts that no file, process or override uses from `users` and `groups`. `overrides`
+/// is the content of dpkg's `statoverride` file, whose accounts must stay because dpkg refuses to
+/// run without them. lockkeeper's `state_dir` is not searched.
 pub(crate) fn retain_used(
     (root, own): (&Path, &Path),
     overrides: &str,
@@ -84,8 +89,8 @@ pub(crate) fn retain_used(
     }
 }
 
-/// Shows `is_finished` each process and each local file, until it returns true. Returns false if the search
-/// is incomplete.
+/// Calls `is_finished` with the metadata of each process and each local file, until it returns
+/// `true`. Returns `false` if the search is incomplete.
 fn search(root: &Path, own: &Path, is_finished: &mut dyn FnMut(&fs::Metadata) -> bool) -> bool {
     let deadline = clock::since_boot() + SEARCH_LIMIT;
     let Ok(table) = fs::read("/proc/self/mountinfo") else { return false };
@@ -97,7 +102,8 @@ fn search(root: &Path, own: &Path, is_finished: &mut dyn FnMut(&fs::Metadata) ->
     if processes.filter_map(|entry| entry.metadata().ok()).any(|metadata| is_finished(&metadata)) {
         return true;
     }
-    // The last one is searched first. Services keep their files there.
+    // The stack is popped from the end, so /var/log and /var/lib, where services keep their files,
+    // are searched first.
     let mut pending = vec![root.to_owned(), root.join("var/lib"), root.join("var/log")];
     let mut seen = BTreeSet::from_iter(pending.clone());
     seen.extend(skipped);

@@ -1,6 +1,8 @@
-//! Records the machine before an installation, after it, and at the start of a rollback.
+//! Records manifests of the machine's files before an installation, after it, and at the start of a
+//! rollback.
 //!
-//! The first two show what the update has changed, the last two what others have changed since.
+//! The first two manifests show the update's changes. The last two show later changes by
+//! administrators or other programs.
 
 use std::{
     collections::BTreeSet,
@@ -26,11 +28,12 @@ use crate::{
     way_back::How,
 };
 
-/// An interrupted transaction is taken to have worked for so many seconds after its last line in the log,
-/// or until the machine was started again. Later changes are somebody else's.
+/// An interrupted transaction is assumed to have run for this many seconds after its last log line,
+/// or until the next boot if that is earlier. Later file changes are not attributed to it.
 const SILENT_SECONDS: i64 = 60;
 
-/// Saves what the installation may change. If it has changed packages already, the earlier record is kept.
+/// Records and copies the files that the installation may change. If an earlier attempt has already
+/// changed packages, that attempt's manifest is kept.
 pub(crate) async fn before_installation(
     layout: &Layout,
     plan: &Plan,
@@ -45,7 +48,8 @@ pub(crate) async fn before_installation(
     discard(layout, &plan.id)?;
     durable::folder(&back.join("state"))?;
     let staged = Manifest::load(&back, Moment::Staged)?;
-    // The files of a package that we have not rebuilt could fill the disk: no space was set aside for them.
+    // Do not copy the files of packages that were not rebuilt: no space was reserved for them, so
+    // they could fill the disk.
     let not_rebuilt =
         saved.packages.iter().chain(&saved.removed).filter(|earlier| match earlier.how {
             How::Remove { .. } => false,
@@ -74,7 +78,7 @@ pub(crate) async fn before_installation(
     Manifest { files, owned, incomplete, ..Manifest::default() }.store(&back, Moment::Before)
 }
 
-/// Whether dpkg has touched any package of the plan.
+/// Returns whether dpkg has changed any package of the plan.
 fn is_begun(plan: &Plan, have: &[Installed]) -> bool {
     let is_at = |now: Option<&Installed>, version: Option<&String>| {
         let now = now.filter(|now| !now.is_gone());
@@ -90,7 +94,8 @@ fn is_begun(plan: &Plan, have: &[Installed]) -> bool {
             .all(|going| is_at(installed::there(have, going), Some(&going.version)))
 }
 
-/// Before another attempt to install: notes what others have changed since the last one.
+/// Before an installation is retried, records the files that were changed externally since the last
+/// attempt.
 pub(crate) fn before_another_attempt(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     let Some(mut capture) = Capture::load(layout, id)? else { return Ok(()) };
     let after = capture.after()?;
@@ -102,20 +107,22 @@ pub(crate) fn before_another_attempt(layout: &Layout, id: &PlanId) -> Result<(),
     durable::sync(&capture.back.join("state"))
 }
 
-/// Records the result of the installation.
+/// Records the manifest of the files after the installation.
 pub(crate) fn after_installation(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Capture::load(layout, id)?.map_or(Ok(()), |mut capture| capture.after().map(drop))
 }
 
-/// Removes the records. They have served once the machine is rolled back.
+/// Deletes a plan's before, after and start manifests with their file copies, for example after a
+/// complete rollback.
 pub(crate) fn discard(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     let back = layout.back(id);
-    // The others are ignored without this one.
+    // Delete the `before` manifest first, because the other manifests are ignored without it.
     state_file::remove(&Moment::Before.path(&back))?;
     durable::remove(&back.join("state"))
 }
 
-/// The paths in `/etc` that were changed after the installation of a plan. A rollback leaves them as they are.
+/// Returns the paths in `/etc` that were changed after a plan was installed. A rollback leaves them
+/// unchanged.
 pub fn changed_since(layout: &Layout, id: &PlanId) -> Result<Vec<String>, PackageError> {
     let Some(after) = Manifest::load(&layout.back(id), Moment::After)? else {
         return Ok(Vec::new());
@@ -128,25 +135,27 @@ pub fn changed_since(layout: &Layout, id: &PlanId) -> Result<Vec<String>, Packag
     Ok(changed.into_iter().cloned().collect())
 }
 
-/// The records of a plan whose installation has begun.
+/// Loads and records the manifests of a plan whose installation has begun.
 #[derive(Debug)]
 pub(super) struct Capture {
     pub root: Root,
-    /// The plan's directory, and `back` in it.
+    /// The plan's directory. `rollback_dir` is its subdirectory `back`.
     pub directory: PathBuf,
     pub back: PathBuf,
     pub before: Manifest,
 }
 
 impl Capture {
-    /// `None` if the plan was not begun, or by a version of lockkeeper that recorded nothing.
+    /// Returns `None` if the plan's installation has not begun, or was begun by a version of
+    /// lockkeeper that recorded no manifests.
     pub fn load(layout: &Layout, id: &PlanId) -> Result<Option<Self>, PackageError> {
         let (root, directory, back) = (Root::new(layout.root()), layout.plan(id), layout.back(id));
         let before = Manifest::load(&back, Moment::Before)?;
         Ok(before.map(|before| Self { root, directory, back, before }))
     }
 
-    /// The manifest after the installation. It is made now if there is none, as after a power cut.
+    /// Returns the manifest from after the installation. If it is missing, for example after a
+    /// power cut, it is recorded now.
     pub fn after(&mut self) -> Result<Manifest, PackageError> {
         if let Some(after) = Manifest::load(&self.back, Moment::After)? {
             return Ok(after);
@@ -161,7 +170,8 @@ impl Capture {
         Ok(after)
     }
 
-    /// The manifest at the start of the rollback, with copies of all that was touched since the installation.
+    /// Records and returns the manifest for the start of the rollback, with copies of all files
+    /// touched since the installation.
     pub fn start(&mut self, after: &Manifest) -> Result<Manifest, PackageError> {
         let manifest = match Manifest::load(&self.back, Moment::Start)? {
             None => {
@@ -181,7 +191,8 @@ impl Capture {
                 )?;
                 Manifest { files, ..Manifest::default() }
             }
-            // The machine is half rolled back, so only what was changed after the interruption is added.
+            // An earlier rollback was interrupted halfway, so only add the files that were changed
+            // after the interruption.
             Some(mut manifest) => {
                 let mut now = self.scan(&manifest.files)?;
                 let foreign =
@@ -198,7 +209,7 @@ impl Capture {
         Ok(manifest)
     }
 
-    /// Scans all that a rollback restores, and the paths of a `later` manifest.
+    /// Scans all paths that a rollback restores, plus the paths in the `later` manifest.
     fn scan(&mut self, later: &Files) -> Result<Files, PackageError> {
         let scanner =
             Scanner::new(&mut self.root)?.configuration()?.packages(&self.before.owned)?;
@@ -209,7 +220,7 @@ impl Capture {
     }
 }
 
-/// The paths that were changed after the transaction that wrote `log` had stopped.
+/// Returns the paths that were changed after the transaction that wrote `log` had stopped.
 fn changed_after(log: &Path, earlier: &Files, now: &Files) -> BTreeSet<String> {
     let Ok(last_line) = fs::metadata(log).map(|metadata| metadata.mtime()) else {
         return BTreeSet::new();
@@ -222,7 +233,8 @@ fn changed_after(log: &Path, earlier: &Files, now: &Files) -> BTreeSet<String> {
     let is_late = |entry: &Entry| entry.stamp.ctime.0 > stopped;
     let changed = differing(earlier, now).filter(|path| match (now.get(*path), split(path).0) {
         (Some(entry), _) => is_late(entry) && !entry.is_directory(),
-        // Only its directory dates a deletion, and /etc itself changes in every boot.
+        // Only the parent directory's ctime dates a deletion. That does not work for /etc itself,
+        // which changes on every boot.
         (None, parent) => parent.starts_with("/etc/") && now.get(parent).is_some_and(is_late),
     });
     changed.cloned().collect()

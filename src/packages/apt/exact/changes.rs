@@ -1,4 +1,5 @@
-//! Changes to the machine's files. Each is atomic, and what it replaces in `/etc` is kept first.
+//! Applies a rollback's changes to files. Each change is atomic, and files in `/etc` are backed up
+//! before they are replaced.
 
 use std::{
     collections::BTreeSet,
@@ -18,11 +19,11 @@ use crate::{PackageError, plans};
 #[derive(Debug)]
 enum Action {
     Remove,
-    /// Write the entry, with its saved content.
+    /// Write the entry with the content of its saved copy.
     Write(Entry),
-    /// Write the entry, with this content.
+    /// Write the entry with the given content.
     WriteBytes(Entry, Vec<u8>),
-    /// Only owner, mode or extended attributes differ.
+    /// Set only the owner, mode and extended attributes, because the content is already correct.
     SetAccess(Entry),
 }
 
@@ -34,7 +35,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// The change that turns `now` into `target`; `None` if they are equal.
+    /// Returns the change that turns the file state `now` into `target`, or `None` if they are
+    /// equal.
     pub fn between(
         root: &mut Root,
         path: &str,
@@ -59,7 +61,8 @@ impl Change {
                     Action::SetAccess(target)
                 }
             }
-            // Of a package that we have not rebuilt we know only what dpkg has restored.
+            // The file has no saved copy because its package was not rebuilt, so keep the content
+            // that dpkg has installed.
             (_, Some(Entry { kind: Kind::File { .. }, copy: None, .. })) => return None,
             (_, Some(target)) => Action::Write(target),
         };
@@ -79,7 +82,8 @@ impl Change {
         }
     }
 
-    /// Whether the path must be removed first. A rename cannot put a directory in place of a file, or the reverse.
+    /// Returns whether the path must be removed first. A rename cannot replace a file with a
+    /// directory, or the reverse.
     fn needs_removal(&self) -> bool {
         match (&self.now, &self.action) {
             (Some(now), Action::Write(target)) => now.is_directory() != target.is_directory(),
@@ -89,7 +93,7 @@ impl Change {
 
     fn remove(&self, root: &mut Root) -> io::Result<()> {
         match unless_absent(root.remove(&self.path)) {
-            // It holds data, or files that stay.
+            // Keep a directory that still holds data or files that the rollback leaves in place.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
             result => result.map(drop),
         }
@@ -119,7 +123,8 @@ fn has_content(root: &mut Root, path: &str, now: &Entry, target: &Entry) -> bool
             .is_none_or(|copy| copies::is_copy_of(root, path, copy).unwrap_or(false))
 }
 
-/// Applies changes that are sorted by path. Returns one sentence for each that has failed.
+/// Applies `changes`, which must be sorted by path. Returns an error message for each change that
+/// failed.
 pub fn apply(
     root: &mut Root,
     (directory, back): (&Path, &Path),
@@ -127,7 +132,7 @@ pub fn apply(
 ) -> Result<Vec<String>, PackageError> {
     let replaced = directory.join(plans::REPLACED);
     keep(root, &replaced, changes)
-        .map_err(PackageError::io("keep the replaced files in", &replaced))?;
+        .map_err(PackageError::io("back up the replaced files in", &replaced))?;
     let mut failures = Vec::new();
     let mut note = |change: &Change, result: io::Result<()>| {
         failures.extend(
@@ -143,8 +148,9 @@ pub fn apply(
     Ok(failures)
 }
 
-/// Copies what `changes` replace or remove in `/etc` into a new, numbered directory in `replaced`, durably. A
-/// symbolic link is kept as a text file `NAME.symlink`, which holds its target.
+/// Durably backs up the files in `/etc` that `changes` replace or remove, into a new numbered
+/// subdirectory of `replaced`. A symbolic link is saved as a text file `NAME.symlink` that holds
+/// its target.
 fn keep(root: &mut Root, replaced: &Path, changes: &[Change]) -> io::Result<()> {
     let number = fs::read_dir(replaced).map_or(0, Iterator::count) + 1;
     let mut directories = BTreeSet::new();

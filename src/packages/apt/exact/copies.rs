@@ -1,4 +1,4 @@
-//! Saves the content of files, and reads it back verified.
+//! Saves copies of files for a rollback, and verifies their digests when they are read back.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::PackageError;
 
-/// A reader that computes the digest of what it has read.
+/// A reader that computes the BLAKE3 digest of the data that passes through it.
 pub(crate) struct Digesting<R> {
     inner: R,
     hasher: blake3::Hasher,
@@ -37,13 +37,14 @@ impl<R: Read> Read for Digesting<R> {
     }
 }
 
-/// Whether the regular file at `path` has the content of `copy`.
+/// Returns whether the regular file at `path` has the same content as the saved `copy`.
 pub(crate) fn is_copy_of(root: &mut Root, path: &str, copy: &SavedCopy) -> io::Result<bool> {
     let digest = blake3::Hasher::new().update_reader(root.open(path)?)?.finalize();
     Ok(digest.to_hex().as_str() == copy.blake3)
 }
 
-/// Gives files that were not touched since `earlier` the copies that it has.
+/// Reuses the saved copies of the `earlier` manifest for the files that have not been touched
+/// since.
 pub(crate) fn reuse(files: &mut Files, earlier: &Files) {
     for (path, entry) in files.iter_mut().filter(|(_, entry)| entry.copy.is_none()) {
         let known = earlier.get(path).filter(|known| entry.is_untouched_since(known));
@@ -51,8 +52,8 @@ pub(crate) fn reuse(files: &mut Files, earlier: &Files) {
     }
 }
 
-/// Copies the `wanted` regular files that have no copy yet, durably. They are appended to one data file, which
-/// needs a single sync.
+/// Durably copies the `wanted` regular files that have no copy yet. All copies are appended to one
+/// data file, so a single sync is enough.
 pub fn save(
     root: &mut Root,
     files: &mut Files,
@@ -89,7 +90,7 @@ pub fn save(
     writer.into_inner().map_err(Into::into).and_then(|data| data.sync_all()).map_err(failed())
 }
 
-/// Reads a saved copy, and fails at its end if it is damaged.
+/// Reads the saved copy of a file, and fails at the end of the data if the digest does not match.
 pub(crate) struct CopyReader<'a> {
     content: Digesting<Take<File>>,
     copy: &'a SavedCopy,
@@ -116,7 +117,8 @@ impl Read for CopyReader<'_> {
     }
 }
 
-/// The saved content of `path` in a manifest; empty if it was no regular file.
+/// Returns the saved content of `path` in a manifest, or no bytes if the path was not a regular
+/// file.
 pub fn read(back: &Path, files: &Files, path: &str) -> Result<Vec<u8>, PackageError> {
     let mut content = Vec::new();
     if let Some(entry) = files.get(path).filter(|entry| matches!(entry.kind, Kind::File { .. })) {

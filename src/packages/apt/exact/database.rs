@@ -9,15 +9,16 @@ use super::{
 };
 use crate::{PackageError, apt::control};
 
-/// Holds each package's file list, maintainer scripts and other control files.
+/// The directory with each package's file list, maintainer scripts and other control files.
 pub(crate) const INFO: &str = "/var/lib/dpkg/info";
 
-/// The package and the kind of a file in [`INFO`]: `libc6:amd64.list` gives `libc6:amd64` and `list`.
+/// Splits the path of a file in [`INFO_DIR`] into package and kind: `libc6:amd64.list` gives
+/// `libc6:amd64` and `list`.
 pub(crate) fn info_file(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix(INFO)?.strip_prefix('/')?.rsplit_once('.')
 }
 
-/// `libc6` for `libc6:amd64`.
+/// Strips the architecture from a package name: `libc6:amd64` gives `libc6`.
 pub(crate) fn without_architecture(package: &str) -> &str {
     package.split(':').next().unwrap_or(package)
 }
@@ -26,11 +27,11 @@ pub(crate) fn without_architecture(package: &str) -> &str {
 #[derive(Debug)]
 pub(crate) struct Diversion {
     pub to: String,
-    /// The package whose own file is not diverted.
+    /// The package that made the diversion. That package's own file is not diverted.
     by: String,
 }
 
-/// The diversions in the content of dpkg's file, by original path.
+/// Parses dpkg's diversions file into a map keyed by original path.
 pub(crate) fn diversions(content: &[u8]) -> HashMap<String, Diversion> {
     let lines: Vec<String> = content.split(|byte| *byte == b'\n').map(encode).collect();
     let diversion = |lines: &[String]| {
@@ -42,7 +43,7 @@ pub(crate) fn diversions(content: &[u8]) -> HashMap<String, Diversion> {
 #[derive(Debug)]
 pub struct Database {
     diversions: HashMap<String, Diversion>,
-    /// The paths in [`INFO`].
+    /// The paths of all files in [`INFO_DIR`].
     pub info: Vec<String>,
 }
 
@@ -53,13 +54,14 @@ impl Database {
         Ok(Self { diversions: diversions(&content), info })
     }
 
-    /// Where the file `path` of a package is on this machine.
+    /// Returns where a package's file `path` really is on this machine, after diversions and
+    /// directory symlinks.
     pub(crate) fn location(&self, root: &mut Root, package: &str, path: &str) -> String {
         let diverted = self.diversions.get(path).filter(|diversion| diversion.by != package);
         root.resolve_directory(diverted.map_or(path, |diversion| &diversion.to))
     }
 
-    /// Each file list, with the name of its package.
+    /// Returns each package's name with the path of its `.list` file.
     pub fn lists(&self) -> impl Iterator<Item = (&str, &str)> {
         self.info.iter().filter_map(|path| match info_file(path)? {
             (package, "list") => Some((without_architecture(package), path.as_str())),
@@ -68,15 +70,15 @@ impl Database {
     }
 }
 
-/// The paths in a file list, in the order in which they were unpacked.
+/// Returns the paths in a package's `.list` file, in the order in which they were unpacked.
 pub(crate) fn read_list(root: &mut Root, list: &str) -> Result<Vec<String>, PackageError> {
     let content = root.read(list).map_err(PackageError::io("read", list))?;
     let paths = content.split(|byte| *byte == b'\n').filter(|path| path.starts_with(b"/"));
     Ok(paths.filter(|path| *path != b"/.").map(encode).collect())
 }
 
-/// The conffiles in a stanza of dpkg's status, each with the MD5 digest that the package shipped it with.
-/// Those that the package no longer ships have none.
+/// Returns the conffiles in a stanza of dpkg's status, each with the MD5 digest of the shipped
+/// file. Conffiles that the package no longer ships have no digest.
 pub fn conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
     let lines = stanza.lines().skip_while(|line| !line.starts_with("Conffiles:")).skip(1);
     let parse = |line| {
@@ -90,7 +92,7 @@ pub fn conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
     lines.map_while(|line| line.strip_prefix(' ')).filter_map(parse).collect()
 }
 
-/// The control file that a stanza of dpkg's status was made from.
+/// Reconstructs a package's control file from its stanza in dpkg's status.
 pub fn control_file(stanza: &str) -> String {
     const ADDED_BY_DPKG: [&str; 5] =
         ["Status:", "Config-Version:", "Conffiles:", "Triggers-Pending:", "Triggers-Awaited:"];
@@ -104,15 +106,16 @@ pub fn control_file(stanza: &str) -> String {
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// What dpkg's status says of one package name, in all architectures.
+/// The installed versions of one package name across all architectures, according to dpkg's status.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Presence {
-    /// Architecture and version.
+    /// Pairs of architecture and version.
     pub versions: BTreeSet<(String, String)>,
     pub is_broken: bool,
 }
 
-/// The packages in a status file that have more than their conffiles on the machine.
+/// Parses dpkg's status file into the packages that are fully or partly installed. Removed packages
+/// with leftover conffiles are omitted.
 pub(crate) fn present(status: &[u8]) -> BTreeMap<String, Presence> {
     let mut packages: BTreeMap<String, Presence> = BTreeMap::new();
     for (_, stanza) in Records::parse(Format::Packages, status).iter() {

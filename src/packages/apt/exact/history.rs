@@ -1,4 +1,5 @@
-//! Tells the changes of an update from later ones, by comparing the three manifests of a rollback.
+//! Distinguishes an update's file changes from later ones, by comparing the manifests from before
+//! the installation, after it, and at the start of the rollback.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ pub struct History {
     pub before: Manifest,
     pub after: Manifest,
     pub start: Manifest,
-    /// What somebody else has changed since the installation.
+    /// The paths that an administrator or another program has changed since the installation.
     foreign: BTreeSet<String>,
 }
 
@@ -22,7 +23,8 @@ impl History {
         let interrupted = before.foreign.iter().chain(&after.foreign).chain(&start.foreign);
         let mut foreign: BTreeSet<String> =
             differing(&after.files, &start.files).chain(interrupted).cloned().collect();
-        // If somebody has finished the installation by hand, the packages' new files are not theirs.
+        // If an administrator has finished the installation by hand, the files that dpkg unpacked
+        // then are not external changes.
         let unpacked_since = foreign.iter().filter_map(|path| match database::info_file(path)? {
             (package, "md5sums") => before.owned.get(database::without_architecture(package)),
             _ => None,
@@ -32,7 +34,8 @@ impl History {
                 foreign.remove(path);
             }
         }
-        // A file that stays needs its directory, even if the update has brought that.
+        // A file that the rollback keeps needs its parent directories, even if the update has
+        // created them.
         let staying = foreign.iter().filter(|path| start.files.contains_key(*path));
         let needed: Vec<String> = (staying.flat_map(|path| parents(path)))
             .filter(|parent| {
@@ -48,21 +51,23 @@ impl History {
         self.foreign.contains(path)
     }
 
-    /// Whether somebody changed a file during an interruption. Which of its records is not known then.
+    /// Returns whether a file was changed externally while a transaction was interrupted. It is
+    /// then unknown which of the file's records were changed.
     pub(crate) fn is_changed_during_interruption(&self, path: &str) -> bool {
         [&self.before, &self.after, &self.start]
             .iter()
             .any(|manifest| manifest.foreign.contains(path))
     }
 
-    /// Whether somebody changed a file's owner, mode or extended attributes after the installation.
+    /// Returns whether a file's owner, mode or extended attributes were changed after the
+    /// installation.
     pub(crate) fn has_foreign_access(&self, path: &str) -> bool {
         let [after, start] =
             [&self.after, &self.start].map(|at| at.files.get(path).map(|entry| &entry.access));
         after != start
     }
 
-    /// The directories that the update has replaced with a symbolic link.
+    /// Returns the directories that the update has replaced with a symbolic link.
     pub(crate) fn linked_directories(&self) -> impl Iterator<Item = &str> {
         let links =
             self.start.files.iter().filter(|(_, entry)| matches!(entry.kind, Kind::Symlink { .. }));
@@ -71,7 +76,8 @@ impl History {
             .filter(|path| is_directory(&self.before.files, path) && !self.is_foreign(path))
     }
 
-    /// What a path should be; `None` if it should not exist.
+    /// Returns the state that a path should have after the rollback, or `None` if it should not
+    /// exist.
     pub fn target(&self, path: &str) -> Option<Entry> {
         if parents(path)
             .any(|parent| self.is_foreign(parent) && !is_directory(&self.start.files, parent))
@@ -84,7 +90,8 @@ impl History {
             return before.cloned();
         }
         match (after, start) {
-            // A chmod must not keep the new version's program in the previous package.
+            // If only the owner or mode was changed, keep that change but restore the content.
+            // Otherwise a chmod would leave the new version's program in the old package.
             (Some(after), Some(start))
                 if matches!(start.kind, Kind::File { .. })
                     && start.has_content_of(after)
@@ -97,7 +104,7 @@ impl History {
         }
     }
 
-    /// One sentence for each path that stays as somebody else has left it.
+    /// Returns a note for each externally changed path that the rollback leaves as it is.
     pub fn notes(&self) -> Vec<String> {
         let is_listed = |path: &&String| {
             let is_database = scope::is_state(path) && !is_within(path, "/etc");
@@ -114,7 +121,7 @@ impl History {
                 format!("{path} was deleted after the update, and is not restored")
             }
         };
-        // What the update had changed as well matters most, so it comes first.
+        // List the paths that the update had changed too first, because they matter most.
         let (both, others): (Vec<_>, Vec<_>) = (self.foreign.iter().filter(is_listed))
             .partition(|path| !is_same(self.before.files.get(*path), self.after.files.get(*path)));
         both.into_iter().chain(others).map(note).collect()

@@ -1,7 +1,8 @@
-//! A manifest: the files of a machine at one moment of an update, and where copies of them are.
+//! Defines manifests, which record the state of a machine's files at one moment of an update, and
+//! where their copies are saved.
 //!
-//! File names, link targets and extended attributes are bytes. They are percent-encoded here, so that JSON
-//! can hold them and a message can show them.
+//! File names, link targets and extended attributes are arbitrary bytes. They are percent-encoded,
+//! so that JSON can hold them and messages can show them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,25 +19,25 @@ use crate::{PackageError, durable};
 
 const SCHEMA: u32 = 1;
 
-/// Entries by absolute path. No path has a symbolic link in its directory part. A directory sorts before its
-/// contents.
+/// File entries keyed by absolute path. No path has a symbolic link in its directory part, and a
+/// directory sorts before its contents.
 pub(crate) type Files = BTreeMap<String, Entry>;
 
-/// When a manifest is made.
+/// The point in an update at which a manifest is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// While the plan is staged: the files in the rebuilt packages.
+    /// During staging. This manifest lists the files in the rebuilt packages.
     Staged,
-    /// Directly before the installation.
+    /// Immediately before the update is installed.
     Before,
-    /// Directly after the installation.
+    /// Immediately after the update is installed.
     After,
     /// At the start of the rollback.
     Start,
 }
 
 impl Moment {
-    /// The manifest's file name without extension, relative to the plan's `back` directory.
+    /// Returns the manifest's path without extension, relative to the plan's `back` directory.
     pub(crate) fn stem(self) -> &'static str {
         match self {
             Self::Staged => "staged",
@@ -51,19 +52,22 @@ impl Moment {
     }
 }
 
-/// Paths by package name.
+/// Sets of file paths, keyed by package name.
 pub(crate) type Owned = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub files: Files,
-    /// Only when staged: the paths in the new packages.
+    /// The paths in the new packages. Only set in the staging manifest.
     pub shipped: Owned,
-    /// Only before the installation: where the files of both versions are on this machine.
+    /// The locations on this machine of the files of each package's old and new version. Only set
+    /// in the manifest from before the installation.
     pub owned: Owned,
-    /// Only before the installation: the directories with contents that are not in `files`.
+    /// The directories that also contain paths missing from `files`. Only set in the manifest from
+    /// before the installation.
     pub incomplete: BTreeSet<String>,
-    /// Paths that somebody else changed while the transaction was interrupted.
+    /// The paths that an administrator or another program changed while the transaction was
+    /// interrupted.
     pub foreign: BTreeSet<String>,
 }
 
@@ -72,7 +76,7 @@ impl Manifest {
         Ok(state_file::read(&moment.path(back), SCHEMA)?)
     }
 
-    /// Stores it durably. The copies that it refers to must be on disk already.
+    /// Stores the manifest durably. The file copies that it refers to must already be on disk.
     pub fn store(&self, back: &Path, moment: Moment) -> Result<(), PackageError> {
         #[derive(Serialize)]
         struct Document<'a> {
@@ -89,13 +93,13 @@ impl Manifest {
     }
 }
 
-/// A regular file, directory or symbolic link.
+/// The recorded state of a regular file, directory or symbolic link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub kind: Kind,
     pub access: Access,
     pub stamp: Stamp,
-    /// Where the content of a regular file is saved, if it is.
+    /// The location of a regular file's saved content, if it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<SavedCopy>,
 }
@@ -108,7 +112,7 @@ pub enum Kind {
     Symlink { target: String },
 }
 
-/// Owner, mode and extended attributes, which include capabilities and ACLs.
+/// A file's owner, mode and extended attributes, which include capabilities and ACLs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub uid: u32,
@@ -118,19 +122,21 @@ pub struct Access {
     pub xattrs: BTreeMap<String, String>,
 }
 
-/// Changes whenever the file does, so a file with a known stamp need not be read again.
+/// A file's inode and timestamps. They change whenever the file does, so a file with a known stamp
+/// need not be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub inode: u64,
-    /// Seconds and nanoseconds.
+    /// The modification time, as seconds and nanoseconds.
     pub mtime: (i64, i64),
     pub ctime: (i64, i64),
 }
 
-/// A range of bytes in a rebuilt package, or in a manifest's data file.
+/// The location and digest of a file's saved content, inside a rebuilt package or a manifest's data
+/// file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedCopy {
-    /// Relative to the plan's `back` directory.
+    /// The file that holds the copy, relative to the plan's `back` directory.
     pub file: String,
     pub offset: u64,
     pub blake3: String,
@@ -141,12 +147,13 @@ impl Entry {
         self.kind == Kind::Directory
     }
 
-    /// Whether both are the same file, not touched in between.
+    /// Returns whether this entry is the same file as `earlier`, and was not touched in between.
     pub(crate) fn is_untouched_since(&self, earlier: &Self) -> bool {
         self.stamp == earlier.stamp && self.kind == earlier.kind
     }
 
-    /// Compares type and content. Regular files without a digest are compared by size and modification time.
+    /// Compares the type and content of two entries. Regular files without a digest are compared by
+    /// size and modification time.
     pub(crate) fn has_content_of(&self, other: &Self) -> bool {
         self.kind == other.kind
             && match (&self.kind, &self.copy, &other.copy) {
@@ -157,7 +164,8 @@ impl Entry {
     }
 }
 
-/// Whether a path has the same state in two manifests; `None` stands for a path that does not exist.
+/// Returns whether a path has the same state in two manifests. `None` stands for a path that does
+/// not exist.
 pub fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
@@ -167,7 +175,7 @@ pub fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
     }
 }
 
-/// The paths whose state differs between two manifests.
+/// Returns the paths whose state differs between two manifests.
 pub(crate) fn differing<'a>(a: &'a Files, b: &'a Files) -> impl Iterator<Item = &'a String> {
     let paths = a.keys().chain(b.keys().filter(|path| !a.contains_key(*path)));
     paths.filter(|path| !is_same(a.get(*path), b.get(*path)))
@@ -182,7 +190,7 @@ pub(crate) fn decode(text: &str) -> OsString {
     OsString::from_vec(percent_decode_str(text).collect())
 }
 
-/// Whether `path` is `directory` or lies below it.
+/// Returns whether `path` is `directory` or is below it.
 pub(crate) fn is_within(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -192,7 +200,7 @@ pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
-/// The directories above an absolute path, the nearest first, without the root directory.
+/// Returns the ancestors of an absolute path, nearest first, without the root directory.
 pub(crate) fn parents(path: &str) -> impl Iterator<Item = &str> {
     path.rmatch_indices('/').map(|(index, _)| &path[..index]).filter(|parent| !parent.is_empty())
 }

@@ -1,8 +1,9 @@
-//! Makes a rollback exact: afterwards the files of the packages, `/etc` and dpkg's database are as they were.
+//! Makes a rollback exact: it returns the packages' files, `/etc` and dpkg's database to their
+//! state before the update.
 //!
-//! Installing the previous packages is not enough for that, because maintainer scripts do not undo each
-//! other. So the machine is recorded before and after the installation ([`capture`]), and what differs is put
-//! back ([`Rollback`]). docs/design/packages.md has the design.
+//! Installing the previous packages is not enough, because maintainer scripts do not reverse each
+//! other's changes. So the files are recorded in manifests before and after the installation
+//! ([`capture`]), and the differences are reverted ([`FileRollback`]). See docs/design/packages.md.
 
 mod accounts;
 pub(super) mod capture;

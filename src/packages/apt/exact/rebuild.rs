@@ -1,7 +1,7 @@
 //! Rebuilds an installed package from dpkg's database and the installed files (deb(5)).
 //!
-//! The package is not compressed. That makes saving and unpacking fast, and lets a manifest refer to the files
-//! inside it.
+//! The .deb is not compressed. That makes saving and unpacking fast, and lets a manifest refer to
+//! the files inside it.
 //!
 //! A conffile is included only if it is unchanged. dpkg would record an edited one as the package's default,
 //! and the next update would then overwrite it without a backup.
@@ -28,16 +28,17 @@ use crate::{PackageError, apt::control};
 
 const TAR_BLOCK: u64 = 512;
 
-/// An installed package.
+/// An installed package that is to be rebuilt into a .deb.
 pub struct Source<'a> {
     pub root: &'a mut Root,
     pub database: &'a Database,
-    /// Its stanza in dpkg's status.
+    /// The package's stanza in dpkg's status file.
     pub stanza: &'a str,
 }
 
 impl<'a> Source<'a> {
-    /// Writes the package to `file` in the directory `back`, and returns the regular files in it.
+    /// Writes the rebuilt .deb to `file` in `rollback_dir`, and returns the regular files in the
+    /// package.
     pub(crate) fn rebuild(&mut self, back: &Path, file: &str) -> Result<Files, PackageError> {
         let info = self.info_files();
         let list = info.iter().find(|(kind, _)| kind == "list").ok_or_else(|| {
@@ -63,7 +64,8 @@ impl<'a> Source<'a> {
         let parents: BTreeSet<&str> = paths.iter().map(|path| split(path).0).collect();
         for path in &paths {
             let mut location = self.database.location(self.root, self.field("Package"), path);
-            // A directory or a conffile of the package may be a link on this machine, as /lib is.
+            // A directory or conffile of the package may be a symbolic link on this machine, as
+            // /lib is.
             if parents.contains(path.as_str()) || unchanged.contains(path) {
                 location = self.root.resolve(&location);
             }
@@ -80,7 +82,7 @@ impl<'a> Source<'a> {
         control::field(self.stanza, name).unwrap_or_default()
     }
 
-    /// The package's files in dpkg's database: kind and path.
+    /// Returns the kind and path of each of the package's files in /var/lib/dpkg/info.
     fn info_files(&self) -> Vec<(String, String)> {
         let name = self.field("Package");
         let qualified = format!("{name}:{}", self.field("Architecture"));
@@ -91,7 +93,8 @@ impl<'a> Source<'a> {
         own.collect()
     }
 
-    /// The conffiles that are as the package shipped them, and the others.
+    /// Splits the package's conffiles into those that still have their shipped content, and all
+    /// others.
     fn conffiles(&mut self) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
         let (mut unchanged, mut changed) = (BTreeSet::new(), BTreeSet::new());
         let package = self.field("Package");
@@ -146,13 +149,14 @@ fn md5(mut file: File) -> io::Result<String> {
     }
 }
 
-/// The member `data.tar` while it is written.
+/// The `data.tar` member of a .deb while it is being written.
 struct DataArchive<'a> {
     tar: Builder<Counting>,
     file: &'a str,
-    /// By location.
+    /// The regular files added so far, keyed by their location on this machine.
     files: Files,
-    /// Path and location of each regular file by inode and ctime, to recognize hard links.
+    /// The path and location of each regular file, keyed by inode and ctime, to recognize hard
+    /// links.
     by_stamp: HashMap<(u64, (i64, i64)), (String, String)>,
 }
 
@@ -187,7 +191,8 @@ impl DataArchive<'_> {
             }
             return Ok(());
         }
-        // A file that changes meanwhile gets another stamp, and is saved again before the installation.
+        // If the file changes while it is read, its stamp changes too, so it is saved again before
+        // the installation.
         let mut content = Digesting::new(root.open(location)?.chain(io::repeat(0)).take(size));
         header.set_size(size);
         self.tar.append_data(&mut header, name, &mut content)?;
@@ -211,7 +216,7 @@ fn header(entry: &Entry) -> Header {
     header
 }
 
-/// A writer that knows its position without a system call.
+/// A writer that tracks its position without a system call.
 struct Counting {
     inner: BufWriter<File>,
     position: u64,
@@ -229,12 +234,13 @@ impl Write for Counting {
     }
 }
 
-/// The header of a member of an ar(5) archive. All our members have an even size, so none needs padding.
+/// Returns the header of a member of an ar(5) archive. All members written here have an even size,
+/// so none needs padding.
 fn member_header(name: &str, size: u64) -> String {
     format!("{name:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n", 0, 0, 0, 100_644)
 }
 
-/// Writes everything up to the content of `data.tar`, and returns the offset of that content.
+/// Writes a .deb up to the content of `data.tar`, and returns the offset of that content.
 fn begin_deb(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
     writeln!(deb, "!<arch>\n{}2.0", member_header("debian-binary", 4))?;
     deb.write_all(member_header("control.tar", control.len() as u64).as_bytes())?;
@@ -243,7 +249,7 @@ fn begin_deb(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
     deb.stream_position()
 }
 
-/// Fills in the size of `data.tar`, which begins at `start`.
+/// Completes a .deb by filling in the size of `data.tar`, whose content begins at `start`.
 fn finish_deb(Counting { inner: mut deb, position }: Counting, start: u64) -> io::Result<()> {
     let header = member_header("data.tar", position - start);
     let expected = member_header("data.tar", 0).len();

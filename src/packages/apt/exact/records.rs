@@ -1,5 +1,6 @@
-//! Files that many packages share, such as dpkg's status and `/etc/passwd`. They are restored record by record,
-//! so that a rollback keeps the records that somebody added or changed after the update.
+//! Parses and merges files that many packages share, such as dpkg's status and `/etc/passwd`. They
+//! are restored record by record, so that a rollback keeps the records that were added or changed
+//! after the update.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,25 +11,25 @@ pub(crate) const MARKS: &str = "/var/lib/apt/extended_states";
 pub(crate) const DIVERSIONS: &str = "/var/lib/dpkg/diversions";
 pub(crate) const OVERRIDES: &str = "/var/lib/dpkg/statoverride";
 
-/// How a file is divided into records, and what identifies one.
+/// How a shared file is divided into records, and which part of a record is its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Stanzas, identified by `Package` and `Architecture`.
+    /// Each record is a stanza, keyed by `Package` and `Architecture`.
     Packages,
-    /// Stanzas, identified by `Name`.
+    /// Each record is a stanza, keyed by `Name`.
     Debconf,
-    /// Three lines, identified by the first.
+    /// Each record is three lines, keyed by the first line.
     Diversions,
-    /// Lines, identified by their last word.
+    /// Each record is a line, keyed by the path at its end.
     PathLast,
-    /// Lines, identified by their text before the first colon.
+    /// Each record is a line, keyed by the account name before the first colon.
     Accounts,
-    /// Lines, identified by their whole text.
+    /// Each record is a line, keyed by its entire text.
     Lines,
 }
 
 impl Format {
-    /// The format of a shared file; `None` for any other file.
+    /// Returns the record format of a shared file, or `None` for any other path.
     pub(crate) fn of_path(path: &str) -> Option<Self> {
         Some(match path {
             STATUS | MARKS => Self::Packages,
@@ -70,10 +71,11 @@ impl Format {
     }
 }
 
-/// A record's name, and how many records of that name come before it.
+/// Identifies a record in a shared file: its name, and the number of earlier records with that
+/// name.
 pub type Key = (String, usize);
 
-/// The records of one version of a file.
+/// The parsed records of one version of a shared file.
 #[derive(Debug)]
 pub(crate) struct Records<'a> {
     format: Format,
@@ -108,7 +110,8 @@ impl<'a> Records<'a> {
         self.order.iter().map(|key| (key, self.by_key[key]))
     }
 
-    /// The file with each record that `restore` accepts as it is in `before`, and the others as they are here.
+    /// Returns the merged file content. Records whose key `restore` accepts are taken from
+    /// `before`, and all others from `self`.
     pub fn merge(&self, before: &Self, restore: impl Fn(&Key) -> bool) -> Vec<u8> {
         let mut merged = Vec::new();
         let mut done = HashSet::new();

@@ -1,4 +1,5 @@
-//! Restores files and databases during a rollback. A pass can be interrupted and repeated at any point.
+//! Restores files and databases during a rollback. Each restore pass can be interrupted at any
+//! point, and repeated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,30 +30,32 @@ use crate::{
     apt::{hooks::Hooks, program::program},
 };
 
-/// The result of a pass, in sentences.
+/// The result of a restore pass, as messages for the administrator.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// What should have been restored, and is not.
+    /// One message for each item that could not be restored.
     pub failures: Vec<String>,
-    /// What is left alone on purpose.
+    /// One message for each item that was deliberately left unchanged.
     pub notes: Vec<String>,
 }
 
 #[derive(Debug)]
 pub struct Rollback {
-    /// The plan's directory, and `back` in it.
+    /// The plan's directory. `rollback_dir` is its subdirectory `back`.
     directory: PathBuf,
     back: PathBuf,
     history: History,
     packages_before: BTreeMap<String, Presence>,
     packages_after: BTreeMap<String, Presence>,
     previous: BTreeMap<String, Option<String>>,
-    /// Pairs of a link and its target: the update has moved a directory with unsaved data there.
+    /// Directories with unsaved data that the update has moved. Each symbolic link is followed by
+    /// its target.
     moved: Vec<String>,
 }
 
 impl Rollback {
-    /// Records the machine as it is now. `None` if nothing was recorded before the installation.
+    /// Starts a rollback by recording the current state of the files. Returns `None` if no manifest
+    /// was recorded before the installation.
     pub fn begin(layout: &Layout, plan: &Plan) -> Result<Option<Self>, PackageError> {
         let Some(mut capture) = Capture::load(layout, &plan.id)? else { return Ok(None) };
         let after = capture.after()?;
@@ -69,7 +72,8 @@ impl Rollback {
             .removes
             .iter()
             .map(|package| (package.name.clone(), Some(package.version.clone())));
-        // A package that is new only in a second architecture keeps the version of the first.
+        // If a package is new only in a second architecture, sorting makes the previous version of
+        // the first architecture win.
         let mut previous: Vec<_> = changed.chain(removed).collect();
         previous.sort();
         Ok(Some(Self {
@@ -83,7 +87,7 @@ impl Rollback {
         }))
     }
 
-    /// Runs one pass. The caller holds dpkg's lock, and dpkg's journal is empty.
+    /// Runs one restore pass. The caller must hold dpkg's lock, and dpkg's journal must be empty.
     pub async fn restore(
         &self,
         layout: &Layout,
@@ -104,7 +108,7 @@ impl Rollback {
         if files.is_empty() && pass == Pass::Configuration {
             return Ok(Report::default());
         }
-        // They make a read-only /usr writable, or commit /etc.
+        // apt's hooks may have to make a read-only /usr writable, or commit /etc.
         let hooks = Hooks::read(layout).await;
         hooks.before(layout, log).await?;
         for change in &files {
@@ -119,7 +123,8 @@ impl Rollback {
         report
     }
 
-    /// The changes to ordinary files, and the shared files of this pass.
+    /// Returns the changes that this pass makes to ordinary files, and the shared files that it
+    /// merges.
     fn compare(
         &self,
         root: &mut Root,
@@ -150,7 +155,8 @@ impl Rollback {
         Ok((files, shared))
     }
 
-    /// Shared files come last: whether an account stays depends on the files that are left.
+    /// Applies the changes of a pass. Shared files come last, because whether an account is kept
+    /// depends on the files that remain.
     fn apply(
         &self,
         layout: &Layout,
@@ -175,7 +181,7 @@ impl Rollback {
         if shared.iter().any(|file| file.format == Format::Accounts) {
             merger.find_used_accounts(layout.state())?;
         }
-        // passwd(1) and useradd(8) take this lock, too (lckpwdf(3)).
+        // passwd(1) and useradd(8) also lock `/etc/.pwd.lock` (see lckpwdf(3)).
         let accounts_lock = File::options().write(true).open(layout.at("etc/.pwd.lock"));
         if let Ok(lock) = &accounts_lock {
             let _ = fcntl_lock(lock, FlockOperation::LockExclusive);
@@ -192,14 +198,15 @@ impl Rollback {
         if targets.is_partial {
             failures.push("files that no package owns were not restored".to_owned());
         }
-        // dpkg's overrides go before the accounts that they name.
+        // Reverse the order, so that dpkg's overrides are removed before the accounts that they
+        // name.
         records.reverse();
         failures.extend(changes::apply(root, place, &records)?);
         Ok(Report { failures, notes })
     }
 }
 
-/// A file that is restored record by record.
+/// A file that many packages share, and that is restored record by record.
 struct Shared {
     path: String,
     format: Format,

@@ -1,8 +1,8 @@
 //! Reads and writes the files of the machine without following symbolic links.
 //!
-//! Some directories in `/etc` and `/var` belong to service accounts, which can replace a subdirectory with a
-//! link. So every path is opened one component at a time, and a path with a link in its directory part does
-//! not exist.
+//! Some directories in `/etc` and `/var` belong to service accounts, which can replace a
+//! subdirectory with a link. So every path is opened one component at a time, and a path with a
+//! link in its directory part is treated as nonexistent.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,26 +28,30 @@ use rustix::{
 
 use super::manifest::{Access, Entry, Kind, Stamp, decode, encode, split};
 
-/// The name of a file while it is written. It is fixed, so a later attempt removes what a power cut has left.
+/// The temporary name of a file while it is written. The name is fixed, so that a later attempt
+/// removes a file left by a power cut.
 const TEMPORARY: &str = ".lockkeeper-new";
 /// The kernel's limit for symbolic links in one path.
 const MAX_LINKS: u32 = 40;
-/// Only root can make these a link, and some administrators do, to move them to another disk.
+/// Directories that may be symbolic links. Only root can make them links, and some administrators
+/// do so to move them to another disk.
 const MOVABLE: [&str; 6] =
     ["/var", "/var/cache", "/var/cache/debconf", "/var/lib", "/var/lib/apt", "/var/lib/dpkg"];
-/// The kernel computes this attribute itself.
+/// An extended attribute that is never saved or restored, because the kernel computes it.
 const EVM: &[u8] = b"security.evm";
 
 /// The root directory of the managed system.
 #[derive(Debug)]
 pub struct Root {
     path: PathBuf,
-    /// The directory that was opened last. Paths mostly come in sorted order.
+    /// A cache of the directory that was opened last. It is effective because paths are mostly
+    /// accessed in sorted order.
     last: Option<(String, Arc<OwnedFd>)>,
     resolved: HashMap<String, String>,
 }
 
-/// A path that stays in its directory, even if somebody renames or replaces that directory.
+/// A path through an open directory descriptor. It keeps referring to that directory even if the
+/// directory is renamed or replaced.
 struct Pinned {
     path: PathBuf,
     _directory: Arc<OwnedFd>,
@@ -70,13 +74,14 @@ impl Root {
         &self.path
     }
 
-    /// Resolves the links in the directory part of `path`, as dpkg does when it unpacks.
+    /// Resolves the symbolic links in the directory part of `path`, as dpkg does when it unpacks a
+    /// package.
     pub(crate) fn resolve_directory(&mut self, path: &str) -> String {
         let (directory, name) = split(path);
         format!("{}/{name}", self.resolve(directory))
     }
 
-    /// Resolves all links in `path`.
+    /// Resolves all symbolic links in `path`.
     pub fn resolve(&mut self, path: &str) -> String {
         self.follow(path, MAX_LINKS)
     }
@@ -129,17 +134,19 @@ impl Root {
         Ok(Pinned { path, _directory: opened })
     }
 
-    /// The state of a path, without a copy. Devices, sockets and pipes count as absent.
+    /// Reads the current state of a path, without saving its content. Devices, sockets and pipes
+    /// count as absent.
     pub fn entry(&mut self, path: &str) -> io::Result<Option<Entry>> {
         unless_absent(self.pin(path).and_then(|pinned| read_entry(&pinned))).map(Option::flatten)
     }
 
-    /// The paths in a directory.
+    /// Returns the paths of a directory's entries.
     pub(crate) fn children(&mut self, directory: &str) -> io::Result<Vec<String>> {
         self.list(directory)?.collect()
     }
 
-    /// Whether a directory has a path that `accept` accepts. It may be huge, and is read only up to the first.
+    /// Returns whether a directory has an entry that `accept` accepts. The directory may be huge,
+    /// so reading stops at the first match.
     pub(crate) fn has_child(
         &mut self,
         directory: &str,
@@ -162,15 +169,15 @@ impl Root {
         if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
-    /// The content of a regular file; empty if there is none.
+    /// Returns the content of a regular file, or no bytes if there is no such file.
     pub fn read(&mut self, path: &str) -> io::Result<Vec<u8>> {
         let mut content = Vec::new();
         unless_absent(self.open(path).and_then(|mut file| file.read_to_end(&mut content)))?;
         Ok(content)
     }
 
-    /// Makes `path` what `entry` describes, atomically and durably. `content` is read for a regular file; if
-    /// it fails, `path` is unchanged.
+    /// Atomically and durably replaces `path` with the file that `entry` describes. A regular
+    /// file's data comes from `content`; if reading it fails, `path` is unchanged.
     pub fn write(&mut self, path: &str, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
         let pinned = self.pin(path)?;
         let temporary = pinned.with_file_name(TEMPORARY);
@@ -183,7 +190,7 @@ impl Root {
         written.and_then(|()| sync_directory(&pinned))
     }
 
-    /// Changes owner, mode and extended attributes in place, which keeps hard links.
+    /// Changes a file's owner, mode and extended attributes in place, which preserves hard links.
     pub(crate) fn set_access(&mut self, path: &str, access: &Access) -> io::Result<()> {
         let file = open_entry(&self.pin(path)?)?;
         apply_access(&file, access)?;
@@ -260,7 +267,8 @@ fn read_entry(path: &Path) -> io::Result<Option<Entry>> {
 
 type SizedCall = rustix::io::Result<usize>;
 
-/// Calls `read` with a small buffer, and if need be with one of the kernel's limit for extended attributes.
+/// Calls the xattr function `read` with a small buffer, and retries with the kernel's maximum size
+/// if that is too small.
 fn read_sized(read: impl Fn(&mut [u8]) -> SizedCall) -> io::Result<Vec<u8>> {
     let with = |mut buffer: Vec<u8>| read(&mut buffer).map(|size| buffer[..size].to_vec());
     match with(vec![0; 256]) {
@@ -302,11 +310,12 @@ fn create(path: &Path, entry: &Entry, content: &mut dyn Read) -> io::Result<()> 
     file.sync_all()
 }
 
-/// The owner comes first, because changing it clears the setuid bit and capabilities.
+/// Sets a file's owner, mode and extended attributes. The owner is set first, because changing it
+/// clears the setuid bit and capabilities.
 fn apply_access(file: &File, access: &Access) -> io::Result<()> {
     unix::fs::fchown(file, Some(access.uid), Some(access.gid))?;
     for name in xattr_names(|buffer| rustix::fs::flistxattr(file, buffer))? {
-        // SELinux does not allow a file without a label.
+        // SELinux does not allow removing a file's label.
         if !access.xattrs.contains_key(&name) && name != "security.selinux" {
             rustix::fs::fremovexattr(file, decode(&name))?;
         }

@@ -1,4 +1,4 @@
-//! Which paths a rollback restores, and how they are found on the machine.
+//! Defines which paths a rollback restores, and scans them on the machine.
 
 use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt as _};
 
@@ -12,8 +12,9 @@ use super::{
 };
 use crate::PackageError;
 
-/// `/etc`, and the directories in which maintainer scripts note what they have done to it. Restoring one
-/// without the other would make the next update take the difference for the administrator's wish.
+/// `/etc`, and the directories in which maintainer scripts track their changes to it. If only one
+/// side were restored, the next update would mistake the difference for a change by the
+/// administrator.
 const CONFIGURATION: [&str; 12] = [
     "/etc",
     "/var/lib/apache2",
@@ -31,7 +32,7 @@ const CONFIGURATION: [&str; 12] = [
 
 const ALTERNATIVES: &str = "/var/lib/dpkg/alternatives";
 
-/// The databases of dpkg, apt and debconf, besides the files in [`INFO`].
+/// The databases of dpkg, apt and debconf, apart from the files in [`INFO_DIR`].
 const DATABASES: [&str; 9] = [
     STATUS,
     DIVERSIONS,
@@ -44,8 +45,8 @@ const DATABASES: [&str; 9] = [
     "/var/cache/debconf/templates.dat",
 ];
 
-/// Never restored: the history of etckeeper, locks, caches that their programs rebuild, and what does not
-/// survive a reboot.
+/// Paths that are never restored: etckeeper's history, lock files, caches that their programs
+/// rebuild, and directories that do not survive a reboot.
 const EXCLUDED: [&str; 15] = [
     "/etc/.bzr",
     "/etc/.etckeeper",
@@ -72,18 +73,21 @@ pub(crate) fn is_configuration(path: &str) -> bool {
     is_within_any(path, &CONFIGURATION)
 }
 
-/// Whether a path is configuration or part of a database, as opposed to a file that only a package provides.
+/// Returns whether a path is configuration or part of a package database, as opposed to a file that
+/// only a package provides.
 pub(crate) fn is_state(path: &str) -> bool {
     is_configuration(path) || is_within_any(path, &DATABASES) || is_within(path, INFO)
 }
 
-/// Whether a path is in a directory such as `conf.d`, from which another package reads all files.
+/// Returns whether a path is in a drop-in directory such as `conf.d`, from which another package
+/// reads all files.
 pub(crate) fn is_drop_in(path: &str) -> bool {
     path.contains(".d/") && !is_within(path, "/etc/init.d")
 }
 
-/// Whether a program puts a file together from what several packages provide. If such a file was changed after
-/// the update, the packages' scripts must have the last word: it may name a PAM module that they have removed.
+/// Returns whether a file is generated from the contributions of several packages. If such a file
+/// was changed after the update, it is left to the maintainer scripts, because it may name a PAM
+/// module that they have removed.
 pub(crate) fn is_generated(path: &str) -> bool {
     const GENERATED: [&str; 4] =
         ["/etc/alternatives", "/etc/mailcap", "/etc/shells", "/etc/ssl/certs"];
@@ -92,7 +96,7 @@ pub(crate) fn is_generated(path: &str) -> bool {
         || (is_state(path) && !is_within(path, "/etc"))
 }
 
-/// The directories among `files` that have contents outside of `files`, at any depth.
+/// Returns the directories among `files` that contain paths missing from `files`, at any depth.
 pub(crate) fn incomplete(root: &mut Root, files: &Files) -> Result<BTreeSet<String>, PackageError> {
     let mut incomplete = BTreeSet::new();
     for (path, _) in files.iter().rev().filter(|(_, entry)| entry.is_directory()) {
@@ -106,8 +110,9 @@ pub(crate) fn incomplete(root: &mut Root, files: &Files) -> Result<BTreeSet<Stri
     Ok(incomplete)
 }
 
-/// The locations of the files of each package in `shipped`: of the installed version, and of the new one, whose
-/// paths `shipped` has. A package that loses a file to one of them is added, with that file.
+/// Returns the locations of the files of each package in `shipped`, for both the installed and the
+/// new version. `shipped` holds the new versions' paths. If a new version takes over a file of
+/// another package, that package is added with that file.
 pub fn owned(root: &mut Root, shipped: &Owned) -> Result<Owned, PackageError> {
     let database = Database::read(root)?;
     let mut owned: Owned = shipped.keys().map(|name| (name.clone(), BTreeSet::new())).collect();
@@ -117,7 +122,7 @@ pub fn owned(root: &mut Root, shipped: &Owned) -> Result<Owned, PackageError> {
             locations.extend(paths.iter().map(|path| database.location(root, name, path)));
         }
     }
-    // dpkg writes through a link that replaces a conffile.
+    // If a conffile was replaced with a symbolic link, dpkg writes to the link's target.
     let status = root.read(STATUS).map_err(PackageError::io("read", STATUS))?;
     for ((package, _), stanza) in Records::parse(Format::Packages, &status).iter() {
         let name = database::without_architecture(package);
@@ -143,7 +148,8 @@ pub fn owned(root: &mut Root, shipped: &Owned) -> Result<Owned, PackageError> {
             owned.entry(name.clone()).or_default().insert(location);
         }
     }
-    // A link to a directory, such as /lib, is not overwritten, and nearly every package lists it.
+    // dpkg does not overwrite a symbolic link to a directory, such as /lib, although nearly every
+    // package lists it.
     overwritten.retain(|location| {
         let target = root.resolve(location);
         !root.entry(&target).ok().flatten().is_some_and(|entry| entry.is_directory())
@@ -161,7 +167,7 @@ pub fn owned(root: &mut Root, shipped: &Owned) -> Result<Owned, PackageError> {
     Ok(owned)
 }
 
-/// Reads the state of paths from the machine.
+/// Collects the current state of paths on the machine for a manifest.
 pub(crate) struct Scanner<'a> {
     root: &'a mut Root,
     mount_points: BTreeSet<String>,
@@ -181,20 +187,20 @@ impl<'a> Scanner<'a> {
         Ok(Self { root, mount_points, files: Files::new() })
     }
 
-    /// Whether a path is never restored. A file system that is mounted in `/etc` may be shared with other
-    /// machines, as Proxmox's `/etc/pve` is.
+    /// Returns whether a path is never restored. That includes file systems mounted below `/etc`,
+    /// which may be shared with other machines, as Proxmox's `/etc/pve` is.
     pub(crate) fn is_excluded(&self, path: &str) -> bool {
         let mut in_etc = self.mount_points.range("/etc/".to_owned().."/etc0".to_owned());
         is_within_any(path, &EXCLUDED) || in_etc.any(|mount_point| is_within(path, mount_point))
     }
 
-    /// Scans `/etc` and the directories that belong to it.
+    /// Scans `/etc` and the directories in which maintainer scripts track their changes to it.
     pub fn configuration(mut self) -> Result<Self, PackageError> {
         CONFIGURATION.iter().try_for_each(|path| self.add_tree(path))?;
         Ok(self)
     }
 
-    /// Scans the files of the `owned` packages, and the databases.
+    /// Scans the package databases, and the files of the packages in `owned`.
     pub fn packages(mut self, owned: &Owned) -> Result<Self, PackageError> {
         DATABASES.iter().try_for_each(|path| self.add_tree(path))?;
         for path in self.root.children(INFO).map_err(PackageError::io("read", INFO))? {
@@ -218,7 +224,7 @@ impl<'a> Scanner<'a> {
         Ok(self)
     }
 
-    /// What was scanned so far.
+    /// Returns the entries scanned so far, and clears them from the scanner.
     pub fn take(&mut self) -> Files {
         std::mem::take(&mut self.files)
     }
@@ -242,12 +248,13 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Adds the links of update-alternatives(1), such as `/usr/bin/editor`. No package owns them.
+    /// Adds the symbolic links of update-alternatives(1), such as `/usr/bin/editor`, which no
+    /// package owns.
     fn add_alternatives(&mut self) -> Result<(), PackageError> {
         let failed = || PackageError::io("read", ALTERNATIVES);
         for group in self.root.children(ALTERNATIVES).map_err(failed())? {
             let content = self.root.read(&group).map_err(failed())?;
-            // The links come first, up to an empty line.
+            // An alternatives file lists the links first, up to an empty line.
             let lines = content.split(|byte| *byte == b'\n').take_while(|line| !line.is_empty());
             for line in lines.filter(|line| line.starts_with(b"/")) {
                 let link = self.root.resolve_directory(&encode(line));

@@ -15,13 +15,13 @@ use super::{
 };
 use crate::PackageError;
 
-/// Works out the changes to shared files in one pass.
+/// Computes the changes that one restore pass makes to shared files.
 pub(crate) struct Merger<'a> {
     pub root: &'a mut Root,
     pub back: &'a Path,
     pub history: &'a History,
     pub targets: &'a Targets<'a>,
-    /// Users and groups that stay although they were not there before.
+    /// The added users that the rollback keeps. `kept_groups` holds the added groups.
     pub users: Vec<Account>,
     pub groups: Vec<Account>,
 }
@@ -35,7 +35,8 @@ impl Merger<'_> {
         copies::read(self.back, files, path)
     }
 
-    /// Finds the added accounts that must stay. `own` is our state directory.
+    /// Finds the added users and groups that are in use, and that the rollback must keep.
+    /// lockkeeper's `state_dir` is not searched.
     pub(crate) fn find_used_accounts(&mut self, own: &Path) -> Result<(), PackageError> {
         let mut added = |path: &str| -> Result<Vec<Account>, PackageError> {
             Ok(accounts::added(
@@ -53,7 +54,7 @@ impl Merger<'_> {
         Ok(())
     }
 
-    /// One sentence for each account that the update has added, and that stays.
+    /// Returns a note for each account that the update has added and the rollback keeps.
     pub fn notes(&self) -> Result<Vec<String>, PackageError> {
         let mut notes = Vec::new();
         for (kind, path, staying) in
@@ -70,7 +71,7 @@ impl Merger<'_> {
         Ok(notes)
     }
 
-    /// The change that restores a shared file, if it needs one.
+    /// Returns the change that restores a shared file, or `None` if the file needs no change.
     pub fn change(
         &mut self,
         path: &str,
@@ -109,7 +110,8 @@ impl Merger<'_> {
         };
         let (users, groups) = (names(&self.users), names(&self.groups));
         let targets = self.targets;
-        // A new trigger, diversion or question of a package that stays, such as the running kernel.
+        // Keep the new triggers, diversions and debconf questions of packages that are not rolled
+        // back, such as the running kernel.
         let is_of_skipped = |key: &Key| {
             let record = String::from_utf8_lossy(now.get(key).unwrap_or_default());
             before.get(key).is_none()
@@ -123,7 +125,8 @@ impl Merger<'_> {
                         && (targets.is_in_plan(package) || is_untouched(key))
                 }
                 MARKS => !targets.is_skipped(package) && is_untouched(key),
-                // A password may have been changed while the packages were installed.
+                // Keep existing accounts' current passwords, which may have been changed during the
+                // installation.
                 "/etc/shadow" if before.get(key).is_some() && now.get(key).is_some() => false,
                 "/etc/group" | "/etc/gshadow" => !groups.contains(&key.0) && is_untouched(key),
                 _ if format == Format::Accounts => !users.contains(&key.0) && is_untouched(key),
@@ -132,7 +135,8 @@ impl Merger<'_> {
         }))
     }
 
-    /// Moves files back whose diversion is about to be removed, as `dpkg-divert --rename` would.
+    /// Moves diverted files back to their original paths if the rollback removes their diversion,
+    /// as `dpkg-divert --rename` would.
     pub(crate) fn undo_renames(&mut self) -> Result<(), PackageError> {
         let staying = database::diversions(&self.merged(DIVERSIONS, Format::Diversions)?);
         for (from, diversion) in database::diversions(&self.read_now(DIVERSIONS)?) {
@@ -146,7 +150,8 @@ impl Merger<'_> {
                 if before.contains_key(&to) || self.root.entry(&to)?.is_none() {
                     return Ok(());
                 }
-                // The original is either missing, or restored already.
+                // Move the file back only if the original path is missing, or has already been
+                // restored with the same content.
                 let is_free = match before.get(&from).and_then(|entry| entry.copy.as_ref()) {
                     _ if self.root.entry(&from)?.is_none() => true,
                     Some(copy) => {

@@ -1,5 +1,5 @@
-//! The part of the saving that is done at staging, while the machine is in service: it rebuilds the installed
-//! packages, and lists the files of the new ones.
+//! Prepares a rollback during staging, while the machine is still in service: rebuilds the
+//! installed packages, and lists the files of the new ones.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use crate::{
     apt::{program::program, repository},
 };
 
-/// Rebuilds the packages of one plan.
+/// Rebuilds the installed packages that one plan replaces or removes.
 #[derive(Debug)]
 pub(crate) struct Rebuilder {
     back: PathBuf,
@@ -33,7 +33,7 @@ impl Rebuilder {
         Ok(Self { back: layout.back(id), root, database, files: Files::new() })
     }
 
-    /// Rebuilds an installed package, whose `stanza` is from dpkg's status.
+    /// Rebuilds an installed package into a .deb. `stanza` is the package's entry in dpkg's status.
     pub(crate) fn rebuild(
         &mut self,
         package: &PackageChange,
@@ -45,19 +45,20 @@ impl Rebuilder {
         Ok(())
     }
 
-    /// Stores the manifest of the rebuilt packages, which must be on disk. `shipped` is from [`shipped`].
+    /// Stores the manifest of the rebuilt packages, which must already be on disk. `shipped` comes
+    /// from [`list_shipped_paths`].
     pub fn finish(self, shipped: Owned) -> Result<(), PackageError> {
         let manifest = Manifest { shipped, files: self.files, ..Manifest::default() };
         manifest.store(&self.back, Moment::Staged)
     }
 }
 
-/// Whether a plan was staged by a version that rebuilds packages itself.
+/// Returns whether a plan has a staging manifest, which older versions of lockkeeper did not write.
 pub(crate) fn has_manifest(layout: &Layout, id: &PlanId) -> bool {
     Moment::Staged.path(&layout.back(id)).exists()
 }
 
-/// The paths in the staged packages. A package that the plan removes has none.
+/// Returns the paths in each staged package. Packages that the plan removes get an empty set.
 pub async fn shipped(layout: &Layout, plan: &Plan) -> Result<Owned, PackageError> {
     let mut shipped = Owned::new();
     for package in &plan.packages {
@@ -70,14 +71,15 @@ pub async fn shipped(layout: &Layout, plan: &Plan) -> Result<Owned, PackageError
     Ok(shipped)
 }
 
-/// The paths in a package file.
+/// Returns the paths in a .deb file.
 pub async fn contents(layout: &Layout, deb: &Path) -> Result<Vec<String>, PackageError> {
-    // Each further thread of the decompressor would take tens of megabytes.
+    // Use one thread, because each further decompressor thread would take tens of megabytes.
     let list = program(layout, "dpkg-deb").env("DPKG_DEB_THREADS_MAX", "1").arg("--contents");
     Ok(list.arg(deb).output().await?.lines().filter_map(listed_path).collect())
 }
 
-/// The path in a line of tar's listing: `-rw-r--r-- root/root 4 2026-01-01 00:00 ./usr/share/x`.
+/// Extracts the path from a line of tar's listing, such as `-rw-r--r-- root/root 4 2026-01-01 00:00
+/// ./usr/share/x`.
 fn listed_path(line: &str) -> Option<String> {
     let mut name = line;
     for _ in 0..5 {

@@ -1,4 +1,4 @@
-//! Decides what each path should be after a rollback. Nothing here touches the machine.
+//! Decides which state each path should have after a rollback. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +10,23 @@ use super::{
     scope,
 };
 
-/// A rollback restores files twice.
+/// One of the two passes in which a rollback restores files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pass {
-    /// Before dpkg runs, so that the previous versions start their services with the previous configuration.
+    /// Restores the configuration before dpkg runs, so that the previous versions start their
+    /// services with it.
     Configuration,
-    /// After dpkg.
+    /// Restores all recorded paths after dpkg has run.
     Everything,
 }
 
-/// The packages of a plan that the rollback does not touch, by name.
+/// The names of a plan's packages that the rollback leaves at their new versions.
 #[derive(Debug, Default)]
 pub(crate) struct Staying {
-    /// New packages that make up the running kernel.
+    /// Newly installed packages that the running kernel consists of or depends on.
     pub kernel: BTreeSet<String>,
-    /// Packages that could not be saved, and those that must match them.
+    /// Packages whose previous version could not be saved, and packages that dependencies tie to
+    /// them.
     pub unsaved: BTreeSet<String>,
 }
 
@@ -34,7 +36,8 @@ impl Staying {
     }
 }
 
-/// What dpkg's status says at three moments, and what the plan has changed.
+/// The installed package versions before the update, after it and now, and the versions that the
+/// plan has replaced.
 pub struct Versions<'a> {
     pub before: &'a BTreeMap<String, Presence>,
     pub after: &'a BTreeMap<String, Presence>,
@@ -51,7 +54,7 @@ impl Versions<'_> {
         }
     }
 
-    /// Whether the files that were saved for a package belong to the version that is there now.
+    /// Returns whether the files saved for a package belong to the version that is installed now.
     fn matches_saved(&self, name: &str) -> bool {
         let [before, now] =
             [self.before, self.now].map(|at| at.get(name).map(|found| &found.versions));
@@ -62,43 +65,49 @@ impl Versions<'_> {
     }
 }
 
-/// What to do with a path.
+/// The action that a restore pass takes for one path.
 #[derive(Debug)]
 pub(crate) enum Decision {
     Leave,
-    /// Make it this entry, or remove it.
+    /// Restore the path to the given entry, or remove it if there is none.
     Restore(Option<Entry>),
-    /// Restore it record by record.
+    /// Restore the shared file record by record.
     Merge(Format),
 }
 
-/// What a pass does with the files of a package.
+/// How a restore pass treats the files of one package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Treatment {
     Restore,
-    /// They belong to a version that stays, or that we have not saved.
+    /// Leave the files unchanged, because the installed version is retained or was not saved.
     Skip,
-    /// The update has added the package, and dpkg has yet to remove it. Its scripts need its files to stop its
-    /// services, so only its drop-ins go. Those would end up in other services and in the initial ramdisk.
+    /// Remove only the package's drop-in files, which would otherwise affect other services and the
+    /// initramfs. This applies to a package that the update has added and dpkg has yet to remove:
+    /// its scripts need the other files to stop its services.
     RemoveDropIns,
-    /// dpkg could not roll it back. What the first pass did to its configuration is undone.
+    /// dpkg could not roll the package back, so revert the first pass's changes to its
+    /// configuration.
     Refused,
 }
 
-/// The decisions of one pass.
+/// Decides for each path what one restore pass does with it.
 pub(crate) struct Targets<'a> {
     history: &'a History,
     pass: Pass,
     versions: Versions<'a>,
     packages: BTreeMap<&'a str, Treatment>,
-    /// The paths that packages own. If several do, the one that is not restored decides.
+    /// The treatment of each path that a package owns. If a path has several owners, a package that
+    /// is not restored takes precedence.
     paths: BTreeMap<&'a str, Treatment>,
-    /// Directories that the update has replaced with a link, and that can be restored. That is done first,
-    /// because dpkg would unpack the previous files through the link, over those of another package.
+    /// Restorable directories that the update has replaced with a symbolic link. They are restored
+    /// in the first pass, because dpkg would unpack the previous files through the link and
+    /// overwrite another package's files.
     linked: Vec<&'a str>,
-    /// The links whose directories held unsaved data, and their targets, where that data is now.
+    /// Symbolic links that have replaced directories with unsaved data, and their targets, which
+    /// hold that data now.
     moved: &'a [String],
-    /// A part of the update stays. Paths that no package owns then stay too: nobody knows which part needs them.
+    /// Whether part of the update stays installed. Paths that no package owns are then left
+    /// unchanged, because it is unknown which part needs them.
     pub is_partial: bool,
 }
 
@@ -143,7 +152,7 @@ impl<'a> Targets<'a> {
         Self { history, pass, versions, packages, paths, linked, moved, is_partial }
     }
 
-    /// Whether a package keeps its present files and records.
+    /// Returns whether a package keeps its current files and database records.
     pub(crate) fn is_skipped(&self, package: &str) -> bool {
         self.packages.get(package).is_some_and(|found| *found != Treatment::Restore)
     }
@@ -152,7 +161,8 @@ impl<'a> Targets<'a> {
         self.versions.previous.contains_key(package)
     }
 
-    /// Whether dpkg's record of a package is restored. That must never hide a broken installation.
+    /// Returns whether a package's record in dpkg's database is restored. The record of a broken
+    /// package is not, because that would hide the breakage.
     pub(crate) fn is_record_restored(&self, package: &str) -> bool {
         self.packages.get(package) == Some(&Treatment::Restore)
             && [self.versions.before, self.versions.now]
@@ -160,9 +170,10 @@ impl<'a> Targets<'a> {
                 .all(|at| at.get(package).is_none_or(|found| !found.is_broken))
     }
 
-    /// Whether the first pass restores a path.
+    /// Returns whether the first pass, which runs before dpkg, restores a path.
     pub(crate) fn is_early(&self, path: &str) -> bool {
-        // The new versions' programs and files still need their alternatives and accounts.
+        // The new versions are still installed during the first pass, and need their alternatives
+        // and accounts.
         let is_configuration = scope::is_configuration(path)
             && !is_within(path, "/etc/alternatives")
             && Format::of_path(path) != Some(Format::Accounts);
@@ -177,7 +188,8 @@ impl<'a> Targets<'a> {
             return Decision::Leave;
         }
         if let Some((package, kind)) = database::info_file(path) {
-            // A package that was installed since may have taken over files.
+            // Keep a file list that was changed after the update, because a package installed since
+            // may have taken over some of its files.
             let has_lost_files =
                 kind == "list" && self.history.is_foreign(path) && before.is_some();
             let is_restored =

@@ -1,4 +1,5 @@
-//! What exactly is in the way of an update that cannot be installed: apt is asked for it by name.
+//! Finds out exactly what blocks a kept-back update, by simulating the installation of that package
+//! alone.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,12 @@ use lockkeeper_host::layout::Layout;
 
 use crate::apt::{AptError, apt_get, hidden, simulation};
 
-/// At most so many are asked for: each may take a second.
+/// The maximum number of kept-back packages to simulate, because each simulation may take a second.
 const MOST: usize = 12;
 
-/// Says more of what is kept back because of other packages. `hiding`: something is hidden.
-/// `needed`: what must not be removed, and why.
+/// Refines the reasons of updates that are kept back because of other packages. `use_pins` says
+/// whether the search has hidden any versions from apt. `refused_removals` lists the packages that
+/// must not be removed, with the reason.
 pub(crate) async fn say_more(
     layout: &Layout,
     kept: &mut [KeptBack],
@@ -34,11 +36,12 @@ pub(crate) async fn say_more(
     Ok(())
 }
 
-/// What apt says to one update.
+/// The result of simulating the installation of a single kept-back update.
 enum Said {
-    /// It would have these removed; none when nothing is in the way.
+    /// The installation would remove these packages. The list is empty if nothing blocks it.
     Removes(Vec<String>),
-    /// These of what it needs are not there; none when apt does not say which.
+    /// The installation fails because of these unmet dependencies. The list is empty if apt names
+    /// none.
     Needs(Vec<String>),
 }
 
@@ -55,12 +58,14 @@ async fn ask(layout: &Layout, entry: &KeptBack, hiding: bool) -> Result<Said, Ap
     Ok(Said::Removes(simulation::parse(&done.stdout)?.removes))
 }
 
-/// Was it blamed for what another update would have removed?
+/// Returns whether an update was kept back for removing packages, although only another update
+/// would remove them.
 fn removes_nothing(entry: &KeptBack, said: &Said) -> bool {
     entry.why.code == Code::Removes && matches!(said, Said::Removes(names) if names.is_empty())
 }
 
-/// The reason of an entry; `None` where apt's answer does not fit what is known already.
+/// Returns a more specific reason for a kept-back update, or `None` if the simulation does not
+/// agree with the known reason.
 fn why(
     entry: &KeptBack,
     said: Said,
@@ -69,12 +74,12 @@ fn why(
 ) -> Option<Objection> {
     let why_not = |name: &String| {
         let name = name.split(':').next().unwrap_or(name);
-        needed.get(name).map(|why| format!("; of {name}, {why}"))
+        needed.get(name).map(|why| format!("; {name} cannot be removed: {why}"))
     };
     match (&entry.why.code, said) {
         (code, Said::Removes(names)) if !names.is_empty() => {
             let because: String = names.iter().filter_map(why_not).collect();
-            let text = format!("it would have {} removed{because}", names.join(", "));
+            let text = format!("it would remove {}{because}", names.join(", "));
             (*code != Code::Needs || !because.is_empty())
                 .then(|| Objection::new(Code::Removes, text))
         }
@@ -85,8 +90,8 @@ fn why(
     }
 }
 
-/// ` name : Depends: lib (>= 2) but 1 is to be installed` → what stands behind the name, there and in the
-/// lines below it.
+/// Extracts a package's unmet dependencies from apt's output, such as ` name : Depends: lib (>= 2)
+/// but 1 is to be installed` and its continuation lines.
 fn unmet(text: &str, name: &str) -> Vec<String> {
     let list = text.split_once("unmet dependencies:\n").map_or("", |(_, list)| list);
     let lines: Vec<&str> = list.lines().take_while(|line| line.starts_with(' ')).collect();
@@ -102,8 +107,8 @@ fn unmet(text: &str, name: &str) -> Vec<String> {
     lines.get(start).into_iter().chain(more).map(needs).collect()
 }
 
-/// What is needed and not there, with the reason that keeps it back, where that is known. apt's newer
-/// solver names all that is needed, also what is only missing because the rest is.
+/// Describes the unmet dependency that is the root cause, and why that dependency is kept back, if
+/// known. apt's newer solver also lists dependencies that are only unmet because another one is.
 fn because(needs: &[String], others: &[KeptBack]) -> String {
     let kept = |needs: &String| {
         let needed = needs.split_once(": ").and_then(|(_, rest)| rest.split([' ', ':']).next());
@@ -115,16 +120,17 @@ fn because(needs: &[String], others: &[KeptBack]) -> String {
     let cause = needs.iter().find(by_itself).or_else(|| needs.iter().find(missing));
     let Some(cause) = cause.or_else(|| needs.first()) else { return String::new() };
     match kept(cause) {
-        Some(other) => format!("{cause}; of {}, {}", other.name, other.why.text),
+        Some(other) => format!("{cause}; {} is kept back: {}", other.name, other.why.text),
         None => cause.clone(),
     }
 }
 
-/// apt-get upgrade does not do without what is newly recommended.
+/// Returns the reason for an update that `apt-get upgrade` keeps back because a newly recommended
+/// package cannot be installed.
 pub(crate) fn recommends(name: &str) -> Objection {
     let text = format!(
-        "what it recommends, or what it needs does, cannot be had; `apt-get install {name}` takes it \
-         without that"
+        "a package that it or one of its dependencies recommends cannot be installed; `apt-get install {name}` \
+            updates it without that package"
     );
     Objection::new(Code::Unmet, text)
 }
@@ -133,7 +139,7 @@ pub(crate) fn recommends(name: &str) -> Objection {
 mod tests {
     use super::*;
 
-    /// apt 2.6 and 3.0 alike.
+    /// Output that is identical in apt 2.6 and 3.0.
     const SAID: &str = "Some packages could not be installed.\n\n\
                         The following packages have unmet dependencies:\n \
                         beta : Depends: delta (>= 2) but 1.0 is to be installed\n \
@@ -158,7 +164,7 @@ mod tests {
         let none = BTreeMap::new();
         assert_eq!(
             why(&beta, said("beta"), std::slice::from_ref(&delta), &none).unwrap().text,
-            "Depends: delta (>= 2) but 1.0 is to be installed; of delta, it is on hold"
+            "Depends: delta (>= 2) but 1.0 is to be installed; delta is kept back: it is on hold"
         );
         assert_eq!(
             why(&beta, said("gamma"), &[delta], &none).unwrap().text,
@@ -177,7 +183,7 @@ mod tests {
         assert_eq!(needs.len(), 2, "{needs:?}");
         assert_eq!(because(&needs, &[]), "Depends: lib (>= 2) but 1 is to be installed");
         let both = [kept("new", Code::Needs, "?"), kept("lib", Code::Held, "it is on hold")];
-        assert!(because(&needs, &both).ends_with("of lib, it is on hold"));
+        assert!(because(&needs, &both).ends_with("lib is kept back: it is on hold"));
         assert_eq!(unmet(said, "other"), ["Depends: x but it is not installable"]);
     }
 
@@ -192,13 +198,13 @@ mod tests {
         let found = why(&unmet, gone(), &[], &none).unwrap();
         assert_eq!(
             (found.code, found.text.as_str()),
-            (Code::Removes, "it would have b:i386 removed")
+            (Code::Removes, "it would remove b:i386")
         );
         let needs = kept("a", Code::Needs, "x");
         assert_eq!(why(&needs, gone(), &[], &none), None);
         let needed = BTreeMap::from([("b".to_owned(), RemovalObstacle::Essential)]);
         let found = why(&unmet, gone(), &[], &needed).unwrap();
         assert_eq!(found.code, Code::Removes);
-        assert_eq!(found.text, "it would have b:i386 removed; of b, the system needs it");
+        assert_eq!(found.text, "it would remove b:i386; b cannot be removed: the system needs it");
     }
 }

@@ -1,4 +1,4 @@
-//! Updates that are not planned, and why.
+//! Finds the available updates that are not in the plan, and explains why each is kept back.
 
 pub(super) mod alone;
 pub(super) mod reasons;

@@ -1,4 +1,4 @@
-//! Why is what could be updated left as it is?
+//! Determines the reason for each available update that is not in the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::apt::{
     simulation::{Install, Simulation},
 };
 
-/// `name` and architecture.
+/// A package's name and architecture.
 type Package = (String, String);
 
-/// Everything that has a newer version and is not in what was found, sorted, each with its reason.
-/// `phased`: as the search was made.
+/// Returns the packages that have a newer version but are not in the search's result, sorted and
+/// each with its reason. `phased` must be the setting that the search used.
 pub(crate) async fn explain(
     layout: &Layout,
     rules: &Rules,
@@ -74,7 +74,8 @@ pub(crate) async fn explain(
     Ok(kept)
 }
 
-/// What the rules refused, each package in its newest version.
+/// Returns the updates that the administrator's rules have rejected, with the newest rejected
+/// version of each package.
 fn refused(search: &Search) -> BTreeMap<Package, KeptBack> {
     let mut kept: BTreeMap<Package, KeptBack> = BTreeMap::new();
     let from = |name: &str, arch: &str| {
@@ -99,7 +100,7 @@ fn refused(search: &Search) -> BTreeMap<Package, KeptBack> {
     kept
 }
 
-/// What apt itself leaves as it is, whatever our rules are.
+/// Explains the updates that apt itself keeps back, regardless of the administrator's rules.
 async fn by_apt(
     layout: &Layout,
     rules: &Rules,
@@ -124,14 +125,15 @@ async fn by_apt(
         let mut installs = all.iter().flat_map(|all| &all.installs);
         installs.any(|p| p.name == have.name && p.arch == have.arch)
     };
-    // What apt would not take even then waits for its phase; apt before 2.7 does not say so.
+    // apt before 2.7 does not list phased updates as deferred. Detect them by repeating the
+    // simulation with phasing.
     let in_phase = if have.iter().any(|have| takes(&whole, have)) {
         Some(simulate(layout, WHOLE, phased, Sight::Everything).await?)
     } else {
         None
     };
     let phase = || {
-        let text = "the update is phased, and this machine's turn has not come";
+        let text = "the update is phased, and has not reached this machine yet";
         Objection::new(Code::Phased, text)
     };
     let left = |have: &Installed, why| {
@@ -152,7 +154,7 @@ async fn by_apt(
         let why = if let Some(why) = too_new {
             why
         } else if held.contains(&full(have)) {
-            Objection::new(Code::Held, "it is on hold (apt-mark unhold lifts that)")
+            Objection::new(Code::Held, "it is on hold (`apt-mark unhold` releases it)")
         } else if deferred(have) {
             phase()
         } else {
@@ -162,16 +164,16 @@ async fn by_apt(
             if goes {
                 return left(
                     have,
-                    Objection::new(Code::Removed, "another update would have it removed"),
+                    Objection::new(Code::Removed, "another update would remove it"),
                 );
             }
             match (takes(&whole, have), removes.is_empty()) {
                 (true, false) => {
-                    Objection::new(Code::Removes, format!("it would have {removes} removed"))
+                    Objection::new(Code::Removes, format!("it would remove {removes}"))
                 }
                 (true, true) if takes(&in_phase, have) => recommends(&have.name),
                 (true, true) => phase(),
-                (false, _) => Objection::new(Code::Unmet, "what it depends on cannot be had"),
+                (false, _) => Objection::new(Code::Unmet, "its dependencies cannot be installed"),
             }
         };
         left(have, why)

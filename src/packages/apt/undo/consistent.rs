@@ -1,5 +1,6 @@
-//! If a package could not be saved, it stays at its new version. This finds the packages that must stay with it,
-//! so that all dependencies hold after the others are rolled back.
+//! Finds the packages that a rollback must leave at their new versions. A package whose previous
+//! version could not be saved stays, and so does every package whose rollback would then break a
+//! dependency.
 
 use std::{
     cmp::Ordering,
@@ -10,13 +11,13 @@ use lockkeeper_core::packages::deb_version;
 
 use crate::apt::control;
 
-/// For `dpkg-query -f`: stanzas with all that [`staying`] needs.
+/// The `dpkg-query -f` format for stanzas with all fields that [`find_retained`] needs.
 pub(super) const FORMAT: &str = "Package: ${Package}\nState: ${db:Status-Status}\nVersion: ${Version}\n\
      Provides: ${Provides}\nPre-Depends: ${Pre-Depends}\nDepends: ${Depends}\nBreaks: ${Breaks}\n\
      Conflicts: ${Conflicts}\n\n";
 
-/// Extends `unsaved` by the packages of `plan` that cannot be rolled back without them. `now` has the stanzas
-/// of the installed packages, and `previous` those of the saved ones.
+/// Extends `unsaved` by the packages of `plan` that cannot be rolled back without them. `now` holds
+/// the stanzas of the installed packages, and `previous` those of the saved packages.
 pub(super) fn staying(
     plan: &BTreeSet<&str>,
     mut unsaved: BTreeSet<String>,
@@ -57,14 +58,15 @@ fn field<'a>(stanza: &'a str, name: &str) -> &'a str {
     control::field(stanza, name).unwrap_or_default()
 }
 
-/// The operator and the version in `name (>= 1.0)`.
+/// Extracts the operator and the version from a relation such as `name (>= 1.0)`.
 fn condition(relation: &str) -> Option<(&str, &str)> {
     let inside = relation.split_once('(')?.1.split_once(')')?.0.trim();
     let version = inside.trim_start_matches(['<', '=', '>']);
     Some((&inside[..inside.len() - version.len()], version.trim()))
 }
 
-/// For each real or virtual package name: the packages that provide it, and in which version.
+/// Maps each real or virtual package name to the packages that provide it, each with the provided
+/// version.
 struct Providers<'a>(BTreeMap<&'a str, Vec<(&'a str, Option<&'a str>)>>);
 
 impl<'a> Providers<'a> {
@@ -98,7 +100,7 @@ impl<'a> Providers<'a> {
         providers.filter(|(_, version)| is_met(*version)).map(|(package, _)| *package).collect()
     }
 
-    /// The relations of a package that do not hold.
+    /// Returns a package's unmet dependencies and active conflicts.
     fn violated<'s>(&self, stanza: &'s str) -> Vec<&'s str> {
         let matching = |relation: &str| -> Vec<&str> {
             let of_one =
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn only_what_must_match_an_unsaved_package_stays_with_it() {
-        // The relations of: the new a, which is not saved; the new b; the previous b. Then what stays.
+        // Columns: the relations of the new `a` (which is unsaved), of the new `b` and of the
+        // previous `b`, then the packages expected to stay.
         for (new_a, new_b, old_b, expected) in [
             ("", "", "", "a"),
             ("Depends: b (>= 1)", "", "", "a"),

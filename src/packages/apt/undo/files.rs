@@ -1,4 +1,5 @@
-//! The part of a rollback that restores files and databases ([`exact`]), around the work of apt and dpkg.
+//! Restores files and databases with [`exact`] before and after apt and dpkg roll back the
+//! packages.
 
 use std::io::Write as _;
 
@@ -15,15 +16,17 @@ use crate::apt::{
 pub(super) struct Files<'a> {
     layout: &'a Layout,
     ready: &'a Ready,
-    /// `None` if nothing was recorded before the installation.
+    /// `None` if no manifest was recorded before the installation.
     rollback: Option<Rollback>,
 }
 
 impl<'a> Files<'a> {
-    /// Saves what others have changed since the update. If that fails, the rollback must not start.
+    /// Saves the files that were changed externally since the update. If that fails, the rollback
+    /// must not start.
     pub(super) fn begin(layout: &'a Layout, ready: &'a Ready) -> Result<Self, AptError> {
         let rollback = match Rollback::begin(layout, &ready.plan) {
-            // The update may have filled the disk. Its packages can be downloaded again.
+            // The update may have filled the disk. Delete its staged packages, which can be
+            // downloaded again.
             Err(AptError::Full { .. }) => {
                 durable::fresh_folder(&layout.plan(&ready.plan.id).join("debs"))?;
                 Rollback::begin(layout, &ready.plan)?
@@ -37,7 +40,7 @@ impl<'a> Files<'a> {
         self.rollback.is_some()
     }
 
-    /// Runs a pass. Returns one sentence for each thing that it could not restore.
+    /// Runs a restore pass, and returns a message for each item that it could not restore.
     pub(super) async fn restore(&self, pass: Pass) -> Vec<String> {
         let Some(rollback) = &self.rollback else { return Vec::new() };
         let failures = self.run(rollback, pass).await;
@@ -54,23 +57,24 @@ impl<'a> Files<'a> {
             if replaced.exists() {
                 report
                     .notes
-                    .push(format!("what was replaced in /etc is kept in {}", replaced.display()));
+                    .push(format!("backups of the files replaced in /etc are in {}", replaced.display()));
             }
             for line in report.notes.iter().chain(&report.failures) {
                 let _ = writeln!(&ready.log.file, "lockkeeper: {line}");
                 tracing::warn!("{line}");
             }
             if let Err(error) = plans::set_rollback_notes(layout, &ready.plan.id, &report.notes) {
-                tracing::warn!("the rollback's notes are only in its log: {}", chain(&error));
+                tracing::warn!("cannot store the rollback's notes, so they are only in its log: {}", chain(&error));
             }
         }
         Ok(report.failures)
     }
 
-    /// After a complete rollback the copies are no longer needed, and they contain secrets.
+    /// Deletes the saved file copies after a complete rollback, because they contain secrets and
+    /// are no longer needed.
     pub(super) fn discard(self) {
         if let Err(error) = exact::capture::discard(self.layout, &self.ready.plan.id) {
-            tracing::warn!("the copies for the rollback were not removed: {}", chain(&error));
+            tracing::warn!("cannot remove the file copies saved for the rollback: {}", chain(&error));
         }
     }
 }

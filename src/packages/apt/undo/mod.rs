@@ -1,8 +1,8 @@
 //! Rolls a plan back, offline: installs the saved packages, removes the new ones, and restores files.
 //!
-//! apt does the work where it can, because it finds the right order. dpkg does the rest, with more and more
-//! force. The plan's versions are never configured meanwhile: a script that has not run yet must not convert
-//! data for a version that is about to be removed.
+//! apt does the work where it can, because it finds the right order. dpkg does the rest, with
+//! increasing force. The plan's versions are never configured meanwhile: a script that has not run
+//! yet must not convert data for a version that is about to be removed.
 
 mod consistent;
 mod files;
@@ -38,10 +38,10 @@ use crate::{
     way_back::{Earlier, How, WayBack},
 };
 
-/// Verifies the saved packages, waits up to `lock_limit` for other package managers, and simulates the
-/// rollback with apt, unless dpkg's state is too broken for that.
+/// Prepares a rollback: verifies the saved packages, waits up to `lock_timeout` for other package
+/// managers, and simulates the rollback with apt, unless dpkg's state is too broken for that.
 ///
-/// An error, or a refusal, means that no package has been changed.
+/// After an error or a refusal, no package has been changed.
 pub async fn prepare(
     layout: &Layout,
     id: &PlanId,
@@ -75,7 +75,7 @@ pub async fn prepare(
     })
 }
 
-/// Runs the rollback, however far the installation had come.
+/// Runs a prepared rollback, no matter how far the installation had progressed.
 pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
     let files = match Files::begin(layout, ready) {
         Ok(files) => files,
@@ -83,12 +83,13 @@ pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
     };
     let held = holds(layout, ready).await?;
     mark(layout, &ready.earlier, "unhold", &held).await?;
-    // What fails in an earlier pass is tried again in the last one.
+    // Failures in this pass can be ignored, because the last pass tries those files again.
     files.restore(Pass::Configuration).await;
     rounds::by_apt(layout, ready).await?;
     rounds::by_dpkg(layout, ready).await?;
     if repair::is_needed(layout).await? {
-        // A script may have failed for lack of a file, or over one that a new package has left.
+        // A maintainer script may have failed because a file was missing, or because a new package
+        // had left one behind.
         files.restore(Pass::Everything).await;
         repair::configure(layout, &ready.log.file).await?;
     }
@@ -107,8 +108,9 @@ pub async fn go(layout: &Layout, ready: &Ready) -> Result<Outcome, AptError> {
     Ok(Outcome::Failed { reason: format!("{}{said}", left.join("; ")) })
 }
 
-/// The held packages that are rolled back, as recorded before the first attempt. A hold must not keep the
-/// machine on a broken version, so it is lifted, and set again at the end.
+/// Returns the held packages that the rollback changes, as recorded before its first attempt. A
+/// hold must not keep the machine on a broken version, so holds are lifted, and set again at the
+/// end.
 async fn holds(layout: &Layout, ready: &Ready) -> Result<Vec<String>, AptError> {
     if let Some(held) = plans::holds(layout, &ready.plan.id)? {
         return Ok(held);
@@ -135,7 +137,8 @@ async fn mark(
     Ok(mark.output().await.map(|_| ())?)
 }
 
-/// Takes the packages that must stay at their new versions out of the repository, and returns their names too.
+/// Removes the packages that must stay at their new versions from the rollback repository. Returns
+/// the reduced repository and the names of those packages.
 async fn without_unsaved(
     layout: &Layout,
     plan: &Plan,

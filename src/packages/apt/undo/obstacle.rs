@@ -16,8 +16,9 @@ use crate::{
     way_back::How,
 };
 
-/// What keeps a system that is in order from going back: something installed since then needs what
-/// the plan has brought. Of one that is not in order apt can say nothing.
+/// Returns a refusal if apt cannot roll back, for example because a package installed since depends
+/// on the new versions. The check is skipped while dpkg has unfinished work, because apt cannot
+/// simulate anything then.
 pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<Refusal>, AptError> {
     if repair::is_needed(layout).await? {
         return Ok(None);
@@ -39,7 +40,8 @@ pub(super) async fn find(layout: &Layout, ready: &Ready) -> Result<Option<Refusa
     Ok(Some(Refusal::UnmetDependencies(unmet)))
 }
 
-/// Who needs it: the packages apt would remove for the earlier ones, if it were let.
+/// Returns the packages that depend on the update: those that apt would remove to install the
+/// previous versions, if it were allowed to.
 async fn who(
     layout: &Layout,
     ready: &Ready,
@@ -56,21 +58,23 @@ async fn who(
     Ok(names)
 }
 
-/// An option that shows apt the system without holds: they are lifted only when the rollback is gone.
-/// (Its own option to pass them over does nothing from apt 3.2 on.)
+/// Returns an apt option that simulates the system without holds, which are only lifted when the
+/// rollback really runs. apt's own option to ignore holds has no effect from apt 3.2 on.
 fn without_holds(layout: &Layout, ready: &Ready) -> Result<String, AptError> {
     let copy = ready.earlier.dir().join("status");
     durable::write(&copy, &status::without_holds(layout)?)?;
     Ok(format!("Dir::State::status={}", copy.display()))
 }
 
-/// apt's explanations, ` own : Depends: alpha (>= 1.1) but 1.0 is to be installed`.
+/// Extracts unmet dependencies from apt's output, such as ` own : Depends: alpha (>= 1.1) but 1.0
+/// is to be installed`.
 fn unmet(said: &str) -> Vec<String> {
     let lines = said.lines().filter(|line| line.starts_with(' ') && line.contains(" : "));
     lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
 }
 
-/// What apt would do and the rollback does not have: it may do less, and never more.
+/// Describes the changes in apt's simulation that are not part of the rollback. apt may do less
+/// than the rollback, but never more.
 pub(super) fn surprises(ready: &Ready, have: &[Installed], next: &Simulation) -> Vec<String> {
     let mine = |install: &&Install| {
         let same = |p: &PackageChange| (&p.name, &p.to) == (&install.name, &install.to);
@@ -84,7 +88,8 @@ pub(super) fn surprises(ready: &Ready, have: &[Installed], next: &Simulation) ->
     with.chain(without).collect()
 }
 
-/// How what apt would do differs from the rollback.
+/// Compares apt's simulation with the changes that the rollback needs. Returns `None` if they match
+/// exactly.
 fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<Difference> {
     let back = ready.open(have).into_iter().map(installed::exact_name).collect();
     let going = ready.going(have);
@@ -93,7 +98,7 @@ fn difference(ready: &Ready, have: &[Installed], next: &Simulation) -> Option<Di
     next.difference(&back, &goes, Downgrades::Wanted)
 }
 
-/// What is wrong with a package that is there and was at `version` before.
+/// Describes the problem of a package that is broken, or is not back at its previous `version`.
 fn astray(now: &Installed, version: Option<&str>) -> Option<String> {
     if now.is_broken() {
         return Some(now.sentence());
@@ -101,7 +106,7 @@ fn astray(now: &Installed, version: Option<&str>) -> Option<String> {
     (Some(now.version.as_str()) != version).then(|| format!("{} is at {}", now.name, now.version))
 }
 
-/// What is not as it was before the plan.
+/// Describes each way in which the packages still differ from their state before the plan.
 pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, AptError> {
     let have = installed::query(layout).await?;
     let unsaved = &ready.staying.unsaved;
@@ -114,14 +119,13 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
     let pairs = ready.plan.packages.iter().zip(&ready.back.packages);
     for (package, earlier) in pairs.filter(|(package, _)| !unsaved.contains(&package.name)) {
         let Some(now) = installed::find(&have, package) else {
-            left.extend(package.from.as_ref().map(|_| format!("{} is gone", package.name)));
+            left.extend(package.from.as_ref().map(|_| format!("{} is no longer installed", package.name)));
             continue;
         };
         match &earlier.how {
             How::Remove { .. } if ready.staying.kernel.contains(&package.name) => {
                 tracing::warn!(
-                    "{} is part of the kernel that runs, so it stays installed: boot the earlier \
-                     kernel to be rid of it",
+                    "{} belongs to the running kernel, so it stays installed: boot the previous kernel before removing it",
                     now.name
                 );
             }
@@ -131,12 +135,12 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
     }
     for going in ready.plan.removes.iter().filter(|going| !unsaved.contains(&going.name)) {
         match installed::there(&have, going) {
-            None => left.push(format!("{} is gone", going.name)),
+            None => left.push(format!("{} is no longer installed", going.name)),
             Some(now) => left.extend(astray(now, Some(&going.version))),
         }
     }
     let going = ready.going(&have);
-    left.extend(going.iter().map(|g| format!("{} {} is still there", g.have.name, g.have.version)));
+    left.extend(going.iter().map(|g| format!("{} {} is still installed", g.have.name, g.have.version)));
     let others = have.iter().filter(|p| p.is_broken()).map(Installed::sentence);
     let others: Vec<String> =
         others.filter(|text| !ready.back.broken.contains(text) && !left.contains(text)).collect();
@@ -152,7 +156,7 @@ pub(super) async fn left(layout: &Layout, ready: &Ready) -> Result<Vec<String>, 
     Ok(left)
 }
 
-/// The one call of apt that goes all the way back.
+/// Returns the single apt command that performs the complete rollback.
 pub(super) fn downgrade(layout: &Layout, ready: &Ready, have: &[Installed]) -> Command {
     apt_get::with_stage(layout, ready.earlier.dir(), "apt-get")
         .args(["upgrade", "--allow-downgrades"])
@@ -160,7 +164,7 @@ pub(super) fn downgrade(layout: &Layout, ready: &Ready, have: &[Installed]) -> C
         .args(ready.removed(have).into_iter().map(installed::exact_name))
 }
 
-/// How apt is told what to remove.
+/// Returns the `name:arch-` arguments that make apt remove the packages that the plan has added.
 pub(super) fn removes(ready: &Ready, have: &[Installed]) -> Vec<String> {
     let going = ready.going(have);
     going.iter().map(|going| format!("{}:{}-", going.have.name, going.have.arch)).collect()

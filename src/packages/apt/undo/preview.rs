@@ -15,7 +15,8 @@ use crate::{
     log::Log,
 };
 
-/// Returns the packages and files that would stay, or the reason why the rollback is impossible.
+/// Returns the packages and files that a rollback would leave in place, or the reason why it is
+/// impossible.
 pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, Refusal>, AptError> {
     let Some(back) = plans::way_back(layout, &plan.id)?.filter(|back| back.is_of(plan)) else {
         return Ok(Err(Refusal::SavedGone));
@@ -43,12 +44,13 @@ pub async fn preview(layout: &Layout, plan: &Plan) -> Result<Result<Leftovers, R
     Ok(Ok(Leftovers { packages, changed_since: exact::changed_since(layout, &plan.id)? }))
 }
 
-/// How dpkg's database differs from what the plan has left.
+/// Returns a refusal if packages have changed since the plan was installed, or if dpkg has
+/// unfinished work.
 async fn changed_packages(layout: &Layout, plan: &Plan) -> Result<Option<Refusal>, AptError> {
     let changed = installed::lacks(plan, &installed::query(layout).await?);
     if !changed.is_empty() {
         return Ok(Some(Refusal::ChangedSinceUpdate(changed)));
     }
-    // apt cannot simulate anything in that state.
+    // apt cannot simulate anything while dpkg has unfinished work.
     Ok(repair::is_needed(layout).await?.then_some(Refusal::DpkgUnfinished))
 }

@@ -1,4 +1,4 @@
-//! A rollback that is prepared and can be run.
+//! The state of a prepared rollback, and queries for the work that it has left.
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan};
 
@@ -13,7 +13,8 @@ use crate::{
     way_back::{How, WayBack},
 };
 
-/// The saved packages are verified, and other package managers are locked out.
+/// A rollback that is ready to run: the saved packages are verified, and other package managers are
+/// locked out.
 #[derive(Debug)]
 pub struct Ready {
     pub(super) plan: Plan,
@@ -21,29 +22,29 @@ pub struct Ready {
     pub(super) earlier: Repository,
     pub(super) staying: Staying,
     pub(super) log: Log,
-    /// `None` in a preview.
+    /// The guard for apt's daily lock. It is `None` in a preview, which takes no lock.
     pub(super) _lock: Option<DailyLock>,
 }
 
-/// A package that the plan has newly installed, as dpkg has it.
+/// A package that the plan has added and the rollback removes, with its entry in dpkg's database.
 pub(super) struct Going<'a> {
     pub(super) package: &'a PackageChange,
     pub(super) have: &'a Installed,
 }
 
 impl Ready {
-    /// The earlier packages that are not there.
+    /// Returns the previous package versions that are not fully installed yet.
     pub(super) fn open(&self, have: &[Installed]) -> Vec<&PackageChange> {
         self.earlier.packages().iter().filter(|wanted| !installed::is_done(have, wanted)).collect()
     }
 
-    /// The packages that the plan has removed, and that are not there.
+    /// Returns the packages that the plan has removed, and that are not reinstalled yet.
     pub(super) fn removed(&self, have: &[Installed]) -> Vec<&PackageChange> {
         let was = |p: &&&PackageChange| self.back.removed.iter().any(|r| r.name == p.name);
         self.open(have).iter().filter(was).copied().collect()
     }
 
-    /// The new packages that are there and go.
+    /// Returns the packages that the plan has added, and that the rollback has yet to remove.
     pub(super) fn going<'a>(&'a self, have: &'a [Installed]) -> Vec<Going<'a>> {
         let pairs = self.plan.packages.iter().zip(&self.back.packages);
         let going = pairs.filter_map(|(package, earlier)| {

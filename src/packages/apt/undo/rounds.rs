@@ -18,13 +18,14 @@ use crate::apt::{
     scripts, simulation,
 };
 
-/// By apt, as far as it goes.
+/// Rolls back as many packages as possible with apt. Does nothing if apt would make changes outside
+/// the rollback.
 pub(super) async fn by_apt(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let have = installed::query(layout).await?;
     if ready.open(&have).is_empty() && ready.going(&have).is_empty() {
         return Ok(());
     }
-    // A broken system could not be looked at before.
+    // Simulate again, because the check during preparation is skipped if dpkg has unfinished work.
     let next = downgrade(layout, ready, &have).arg("-s").finish().await?;
     let surprises = match simulation::parse(&next.stdout) {
         Ok(next) => obstacle::surprises(ready, &have, &next),
@@ -42,27 +43,29 @@ pub(super) async fn by_apt(layout: &Layout, ready: &Ready) -> Result<(), AptErro
     Ok(())
 }
 
-/// How long dpkg's lock is waited for when apt has just given it back: a race only.
+/// How long to wait for dpkg's lock after apt has just released it. This only covers a race.
 const LOCK_LIMIT: Duration = Duration::from_secs(120);
 
-/// dpkg under the lock we hold.
+/// Returns a dpkg command for use while lockkeeper holds dpkg's frontend lock.
 fn dpkg(layout: &Layout) -> Command {
     apt_get::dpkg(layout).env("DPKG_FRONTEND_LOCKED", "1")
 }
 
-/// What dpkg does with what apt has left, from round to round.
+/// How much force dpkg uses on the packages that apt could not roll back. Each round uses more than
+/// the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Round {
-    /// As it would by itself.
+    /// Install the previous versions without overriding conflicts.
     Plain,
-    /// Also where a package of the plan is in the way: it owns files now that were an earlier
-    /// package's, or says that it breaks that one.
+    /// Also override conflicts with the plan's packages, which may now own a previous package's
+    /// files or declare that they break it.
     Over,
-    /// Also where a script of the plan's version will not have it: without the script.
+    /// Also disable the `prerm` and `postrm` scripts of the plan's versions, which may be blocking
+    /// the rollback.
     WithoutScripts,
 }
 
-/// By dpkg, to the end.
+/// Completes the rollback with dpkg.
 pub(super) async fn by_dpkg(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let have = installed::query(layout).await?;
     let over = if ready.open(&have).is_empty() && ready.going(&have).is_empty() {
@@ -78,15 +81,17 @@ pub(super) async fn by_dpkg(layout: &Layout, ready: &Ready) -> Result<(), AptErr
     unpack(layout, ready, &incomplete, Round::Plain).await
 }
 
-/// Other package managers are kept out meanwhile: a dpkg of its own does not wait.
+/// Takes dpkg's frontend lock to keep other package managers out. dpkg itself would fail instead of
+/// waiting for the lock.
 pub(super) async fn lock(layout: &Layout) -> Result<FrontendLock, AptError> {
     locks::frontend(layout, LOCK_LIMIT).await?.ok_or_else(|| AptError::Said {
         doing: "waiting for dpkg's lock",
-        said: "another package manager keeps it".to_owned(),
+        said: "another package manager still holds it".to_owned(),
     })
 }
 
-/// Answers with the packages that were unpacked over others.
+/// Runs dpkg with increasing force until the rollback is done. Returns the packages that were
+/// installed with `--force-overwrite`.
 async fn rounds(layout: &Layout, ready: &Ready) -> Result<Vec<PackageChange>, AptError> {
     let _lock = lock(layout).await?;
     let mut over: Vec<PackageChange> = Vec::new();
@@ -112,7 +117,7 @@ async fn rounds(layout: &Layout, ready: &Ready) -> Result<Vec<PackageChange>, Ap
     Ok(over)
 }
 
-/// Unpacks earlier packages over whatever state the plan's version is in, and configures them.
+/// Unpacks and configures previous package versions, whatever state the plan's versions are in.
 async fn unpack(
     layout: &Layout,
     ready: &Ready,
@@ -131,13 +136,13 @@ async fn unpack(
     let install = install.args(["--abort-after=9999", "--install"]).args(debs);
     let status = hooks::around(layout, install, &ready.log.file).await?;
     if !status.success() {
-        tracing::warn!(%status, ?round, "dpkg did not finish the rollback");
+        tracing::warn!(%status, round = round as u8 + 1, "dpkg did not finish the rollback");
     }
     Ok(())
 }
 
-/// The earlier packages that are there and lack files: these were another package's when they were
-/// unpacked, and went with that.
+/// Returns the reinstalled previous packages that lack files. That happens if another package owned
+/// the files at unpack time, and its removal then deleted them.
 async fn incomplete(
     layout: &Layout,
     ready: &Ready,
@@ -159,9 +164,9 @@ async fn incomplete(
     Ok(incomplete)
 }
 
-/// What the plan has newly installed goes. A package that was cut off while it was unpacked is unpacked
-/// again first: only then does dpkg know its files. Nothing is purged: a purge script may delete data that
-/// was there before the update.
+/// Removes the packages that the plan has added. A half-unpacked package is unpacked again first,
+/// because only then does dpkg know its files. Nothing is purged, because a purge script may delete
+/// data that existed before the update.
 async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let stage = Repository::stage(layout, &ready.plan);
     let have = installed::query(layout).await?;
@@ -179,7 +184,7 @@ async fn remove(layout: &Layout, ready: &Ready) -> Result<(), AptError> {
     let remove = dpkg(layout).args(["--force-remove-reinstreq", "--remove"]).args(names);
     let status = hooks::around(layout, remove, &ready.log.file).await?;
     if !status.success() {
-        tracing::warn!(%status, "dpkg did not remove all that was new");
+        tracing::warn!(%status, "dpkg did not remove all packages that the update had added");
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! What a rollback leaves there: the kernel that runs, when the update has brought it, with all that is
-//! new and that it needs. A machine cannot do without it until it has booted another.
+//! Finds the packages that a rollback must keep for the running kernel: the kernel itself if the
+//! update has installed it, and its newly installed dependencies. The machine needs them until it
+//! boots another kernel.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::{
     way_back::{How, WayBack},
 };
 
-/// The names of the plan's new packages that stay.
+/// Returns the names of the plan's new packages that the running kernel consists of or depends on.
 pub(super) async fn find(
     layout: &Layout,
     plan: &Plan,
@@ -30,7 +31,8 @@ pub(super) async fn find(
     Ok(closure(&new, &release, &needs))
 }
 
-/// `needs`: a package and what it depends on, a line each.
+/// Returns the `new` packages of a kernel `release`, with their transitive dependencies among
+/// `new`. `dependencies` has one line per package: its name, a tab and its dependencies.
 fn closure(new: &BTreeSet<&str>, release: &str, needs: &str) -> BTreeSet<String> {
     let mut stays: BTreeSet<&str> =
         new.iter().copied().filter(|name| kernel::is_part_of(name, release)).collect();
