@@ -1,4 +1,5 @@
-//! Reads a channel: root, timestamp, snapshot, targets, and then only what they name.
+//! The TUF client. It verifies a channel's root, timestamp, snapshot and targets metadata, and then
+//! reads only files that the metadata lists.
 
 use std::{
     fs, io,
@@ -28,10 +29,10 @@ use super::{
     store::Store,
 };
 
-/// What a document of a channel may measure at most, whatever is signed: a release of all of Debian has
-/// 15 MB.
+/// The maximum size of a channel document, even if a larger one is signed. A release with all of
+/// Debian takes 15 MB.
 const LARGEST_DOCUMENT: u64 = 64 * 1024 * 1024;
-/// The metadata's own limits: a targets file of ten thousand names has 3 MB.
+/// Size limits for TUF metadata. A targets file with ten thousand entries takes 3 MB.
 const LIMITS: Limits = Limits {
     max_root_size: 512 * 1024,
     max_targets_size: 16 * 1024 * 1024,
@@ -39,77 +40,76 @@ const LIMITS: Limits = Limits {
     max_snapshot_size: 512 * 1024,
     max_root_updates: 1024,
 };
-/// Stands for the channel's folder, wherever that is: `tough` only ever sees this.
+/// The placeholder base URL that `tough` sees. The transport maps it to the channel's real
+/// location.
 const BASE: &str = "https://channel.invalid/";
 
-/// The file of a channel's listing.
+/// Returns the file name of a channel's listing.
 #[must_use]
 pub fn listing_name(channel: &str) -> String {
     format!("channel-{channel}.json")
 }
 
-/// The channel whose listing is in this file.
+/// Returns the channel's name if `file` is the file name of a listing.
 #[must_use]
 pub fn channel_of(file: &str) -> Option<&str> {
     file.strip_prefix("channel-")?.strip_suffix(".json")
 }
 
-/// The file of a release. All files of a channel lie side by side: with the digest before its name,
-/// readers disagree on what that means for a folder.
+/// Returns the file name of a release. Target files have no subdirectories, because TUF clients
+/// disagree on where the digest prefix goes in a path with directories.
 #[must_use]
 pub fn release_name(version: &Version) -> String {
     format!("release-{version}.json")
 }
 
-/// The file with the index of an image.
+/// Returns the file name of a system image's chunk index.
 #[must_use]
 pub fn index_name(image: &SystemImage) -> String {
     format!("image-{}.index", image.sha256)
 }
 
-/// The file with the pieces of an image.
+/// Returns the name of the data file that holds a system image's chunks.
 #[must_use]
 pub fn data_name(image: &SystemImage) -> String {
     format!("image-{}.data", image.sha256)
 }
 
-/// A file's place below [`BASE`]: plain names, since what is written in another way may mean another
-/// thing to a server.
+/// Returns the path of `url` below [`PLACEHOLDER_BASE_URL`]. Rejects special characters, which a
+/// server could interpret differently.
 pub fn relative(url: &Url) -> io::Result<String> {
     let path = url.as_str().strip_prefix(BASE).unwrap_or_default();
     if path.split('/').all(plain) {
         Ok(path.to_owned())
     } else {
-        Err(io::Error::other(format!("{path:?} is no plain name")))
+        Err(io::Error::other(format!("{path:?} is not a safe file name")))
     }
 }
 
-/// One reader of one channel.
+/// Verifies one channel against a trusted root and the metadata that was verified last.
 #[derive(Debug)]
 pub struct Client {
     trust: PathBuf,
     store: Store,
 }
 
-/// A channel as it is now, with everything checked but the files that it names.
+/// A channel whose TUF metadata is verified. Its target files are verified when they are read.
 #[derive(Debug)]
 pub struct Channel {
     repository: Repository,
 }
 
 impl Client {
-    /// `trust`: the root that the admin has put here, to begin with. `store`: a folder for what was
-    /// seen last; it must be on a disk, and nobody else's.
+    /// Creates a channel client. `trusted_root` is the initial root metadata that the administrator
+    /// installed. `store` is the directory for the last verified metadata; it must be persistent
+    /// and used by this client only.
     #[must_use]
     pub fn new(trust: &Path, store: &Path) -> Self {
         Self { trust: trust.to_owned(), store: Store::at(store) }
     }
 
-    /// Reads what is signed, and believes it or not. What was believed is remembered before this
-    /// returns.
-    ///
-    /// # Errors
-    /// One [`Reason`] each; then nothing is remembered, and nothing was changed.
+    /// Fetches and verifies the channel's TUF metadata, and stores it durably before returning. On
+    /// an error, the stored metadata is unchanged.
     pub async fn open<T>(&self, transport: T) -> Result<Channel, ChannelError>
     where
         T: Transport + Send + Sync + 'static,
@@ -131,14 +131,14 @@ impl Client {
         Ok(Channel { repository })
     }
 
-    /// The newest root: the admin's own, where it is newer than what was seen.
+    /// Returns the newer of the configured TUF root and the stored one.
     fn root(&self) -> Result<Vec<u8>, ChannelError> {
         let trusted = fs::read(&self.trust).map_err(|error| {
             let said = format!(
                 "{}: {error}; copy the channel's metadata/1.root.json there",
                 self.trust.display()
             );
-            ChannelError::new("the root that is trusted", Reason::Store, said)
+            ChannelError::new("the trusted root", Reason::Store, said)
         })?;
         let seen = self.store.root()?;
         Ok(match seen {
@@ -148,20 +148,17 @@ impl Client {
     }
 }
 
-/// The version that a root says it has.
+/// Returns the version number in TUF root metadata, without verifying it.
 fn version(root: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Value>(root).ok()?.get("signed")?.get("version")?.as_u64()
 }
 
 impl Channel {
-    /// What the channel `name` has.
-    ///
-    /// # Errors
-    /// When there is no such channel, or its listing is not what was signed, or cannot be obeyed.
+    /// Fetches, verifies and parses the listing of the channel `name`.
     pub async fn listing(&self, name: &str) -> Result<Listing, ChannelError> {
         let what = format!("channel {name}");
         if self.size(&listing_name(name)).is_none() {
-            let said = format!("the channels are: {}", self.names().join(", "));
+            let said = format!("available channels: {}", self.names().join(", "));
             return Err(ChannelError::new(&what, Reason::Missing, said));
         }
         let text = self.document(&what, &listing_name(name)).await?;
@@ -169,10 +166,7 @@ impl Channel {
         obeyed.map_err(|error| ChannelError::new(&what, Reason::Document, error.to_string()))
     }
 
-    /// A release.
-    ///
-    /// # Errors
-    /// When there is none of this version, or it is not what was signed, or cannot be obeyed.
+    /// Fetches, verifies and parses the release with the given version.
     pub async fn release(&self, version: &Version) -> Result<Release, ChannelError> {
         let what = format!("release {version}");
         let text = self.document(&what, &release_name(version)).await?;
@@ -180,37 +174,29 @@ impl Channel {
         obeyed.map_err(|error| ChannelError::new(&what, Reason::Document, error.to_string()))
     }
 
-    /// The pieces of an image.
-    ///
-    /// # Errors
-    /// When the channel does not have them, or they are not what was signed, or of another image.
+    /// Fetches and verifies the chunk index of a system image, and checks it against the sizes of
+    /// the image and its data file.
     pub async fn index(&self, image: &SystemImage) -> Result<Index, ChannelError> {
         let what = format!("image {}", image.version);
         let wrong = |said: String| ChannelError::new(&what, Reason::Document, said);
         let text = self.document(&what, &index_name(image)).await?;
         let index = Index::parse(&text).map_err(|error| wrong(error.to_string()))?;
         if index.size() != image.size {
-            return Err(wrong(format!("its index is of an image of {} bytes", index.size())));
+            return Err(wrong(format!("the index describes an image of {} bytes", index.size())));
         }
         match self.size(&data_name(image)) {
             Some(size) if size == index.packed_size() => Ok(index),
-            Some(size) => Err(wrong(format!("its data file has {size} bytes"))),
+            Some(size) => Err(wrong(format!("the data file has {size} bytes, which does not match the index"))),
             None => Err(ChannelError::new(&what, Reason::Missing, data_name(image))),
         }
     }
 
-    /// Fetches what [`Self::index`] reads to `path`, durably.
-    ///
-    /// # Errors
-    /// When the channel does not have it, or it is not what was signed.
+    /// Fetches and verifies a system image's chunk index, and saves it durably to `path`.
     pub async fn save_index(&self, image: &SystemImage, path: &Path) -> Result<(), ChannelError> {
         self.save(&index_name(image), path).await
     }
 
-    /// Where the pieces of an image are, in the channel's folder.
-    ///
-    /// # Errors
-    /// When the channel does not have them.
+    /// Returns the path of a system image's data file, relative to the channel's base directory.
     pub fn data_path(&self, image: &SystemImage) -> Result<String, ChannelError> {
         let wanted = data_name(image);
         let found = self.files().into_iter().find(|(name, _)| *name == wanted);
@@ -218,7 +204,7 @@ impl Channel {
         found.ok_or_else(|| ChannelError::new(&wanted, Reason::Missing, &*wanted))
     }
 
-    /// When the first part of the metadata expires.
+    /// Returns the earliest expiry time of the channel's four TUF metadata files.
     #[must_use]
     pub fn expires(&self) -> jiff::Timestamp {
         let repository = &self.repository;
@@ -232,7 +218,7 @@ impl Channel {
         jiff::Timestamp::from_second(first).unwrap_or(jiff::Timestamp::UNIX_EPOCH)
     }
 
-    /// All files: the name, and what the file is called.
+    /// Returns all target files as pairs of target name and digest-prefixed file name.
     #[must_use]
     pub fn files(&self) -> Vec<(String, String)> {
         let targets = &self.repository.targets().signed.targets;
@@ -243,14 +229,14 @@ impl Channel {
         called.filter(|(_, file)| plain(file)).collect()
     }
 
-    /// How large a file is; `None` when the channel does not have it.
+    /// Returns the size of a target file in bytes, or `None` if the channel does not list it.
     #[must_use]
     pub fn size(&self, name: &str) -> Option<u64> {
         let name = TargetName::new(name).ok()?;
         self.repository.targets().signed.targets.get(&name).map(|target| target.length)
     }
 
-    /// The names of the channels.
+    /// Returns the sorted names of all channels in the repository.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = self
@@ -275,11 +261,8 @@ impl Channel {
         Ok(text)
     }
 
-    /// Fetches the file `name` to `path`, durably. There is nothing at `path` unless it is the file
-    /// that was signed.
-    ///
-    /// # Errors
-    /// When the channel does not have it, or it is not what was signed.
+    /// Fetches the target file `name` and saves it durably to `path`. The file appears at `path`
+    /// only after it is verified.
     pub async fn save(&self, name: &str, path: &Path) -> Result<(), ChannelError> {
         let part = path.with_extension("part");
         let stored = |error: io::Error| {
@@ -307,8 +290,8 @@ impl Channel {
     }
 }
 
-/// A file that the channel names, on its way; its last piece comes only if all of it is what was
-/// signed.
+/// Streams a target file of the channel. The end of the stream is reported only if the whole file
+/// matches the signed metadata.
 struct Target<'a> {
     what: String,
     size: u64,

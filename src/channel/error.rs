@@ -1,117 +1,115 @@
-//! Why a channel is not believed, or not to be had: one reason each, and what was said.
+//! Errors for a channel that cannot be fetched or verified. Each has a kind and a detail message.
 
 use std::{error::Error, fmt};
 
 use lockkeeper_core::error::chain;
 use tough::error::Error as Tuf;
 
-/// Why.
+/// The category of a failure to fetch or verify a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// No server answers, or none has it.
+    /// No server responds, or no server has the file.
     Unreachable,
-    /// It comes too slowly to ever end.
+    /// The transfer stalled or is below the minimum speed.
     Slow,
-    /// A server points to where nobody should go.
+    /// A server sent a redirect that is not allowed.
     Redirected,
-    /// There is more of it than there may be.
+    /// The file exceeds its signed length or a size limit.
     TooLarge,
-    /// There is less of it than there should be.
+    /// The file is shorter than its signed length.
     TooShort,
-    /// It is no document of the kind.
+    /// The TUF metadata cannot be parsed.
     Shape,
-    /// Not enough of the channel's keys have signed it.
+    /// Too few of the channel's keys have signed the metadata.
     Signature,
-    /// It is older than what was seen before.
+    /// The metadata is older than the version that was verified earlier (a TUF rollback attack).
     Rollback,
-    /// It is another than what was seen under the same number.
+    /// The metadata differs from earlier metadata with the same version number.
     Equivocation,
-    /// It is over.
+    /// The metadata's signatures have expired.
     Expired,
-    /// This machine's clock has gone back.
+    /// The system clock went backwards since the last verification.
     Clock,
-    /// Its parts do not belong together.
+    /// The metadata files have versions that do not belong together.
     Mixed,
-    /// It is not what was signed.
+    /// The file does not match its signed digest.
     Digest,
-    /// A name that leads elsewhere.
+    /// A file name is invalid or could point outside the channel.
     Name,
-    /// The channel does not have it.
+    /// The signed metadata does not list the requested file.
     Missing,
-    /// What is written in it cannot be obeyed.
+    /// A correctly signed listing, release or index has invalid or unsupported contents.
     Document,
-    /// What this machine knows of the channel cannot be read or written.
+    /// The locally stored channel data cannot be read or written.
     Store,
 }
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unreachable => "it cannot be fetched",
-            Self::Slow => "it comes too slowly",
-            Self::Redirected => "its server sends us elsewhere",
-            Self::TooLarge => "it is too large",
-            Self::TooShort => "it is too short",
-            Self::Shape => "it cannot be read",
-            Self::Signature => "it is not signed by enough of the channel's keys",
-            Self::Rollback => "it is older than what was seen before",
-            Self::Equivocation => "it is not what was seen under the same number before",
-            Self::Expired => "it has expired",
-            Self::Clock => "this machine's clock has gone back",
-            Self::Mixed => "its parts do not belong together",
-            Self::Digest => "it is not what was signed",
-            Self::Name => "it has a name that leads elsewhere",
-            Self::Missing => "the channel does not have it",
-            Self::Document => "it cannot be obeyed",
-            Self::Store => "what is known of the channel cannot be used",
+            Self::Unreachable => "cannot be fetched",
+            Self::Slow => "the download is too slow",
+            Self::Redirected => "the server sent a redirect that is not allowed",
+            Self::TooLarge => "the file is too large",
+            Self::TooShort => "the file is too short",
+            Self::Shape => "cannot be parsed",
+            Self::Signature => "not signed by enough of the channel's keys",
+            Self::Rollback => "older than the version that was verified earlier",
+            Self::Equivocation => "differs from earlier metadata with the same version number",
+            Self::Expired => "the signatures have expired",
+            Self::Clock => "this machine's clock went backwards",
+            Self::Mixed => "the metadata files do not belong together",
+            Self::Digest => "does not match the signed digest",
+            Self::Name => "unsafe file name",
+            Self::Missing => "not found in the channel",
+            Self::Document => "invalid or unsupported contents",
+            Self::Store => "cannot read or write local channel data",
         })
     }
 }
 
-/// A channel, or a part of one, that is not used; nothing was changed.
+/// A failure to fetch or verify a channel or one of its files. The failed step changed nothing.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {reason} ({said})")]
 pub struct ChannelError {
-    /// The part: `timestamp`, `release 2026.9.0`.
+    /// The part of the channel that failed: `timestamp`, `release 2026.9.0`.
     pub what: String,
-    /// Why.
     pub reason: Reason,
-    /// What was found, for people.
+    /// Details of the failure, for administrators.
     pub said: String,
 }
 
 impl ChannelError {
-    /// `what` names the file or step that failed.
+    /// Creates a channel error. `subject` names the file or step that failed.
     pub fn new(what: &str, reason: Reason, said: impl Into<String>) -> Self {
         Self { what: what.to_owned(), reason, said: said.into() }
     }
 
-    /// What `tough` says, sorted.
+    /// Converts and classifies an error from the TUF library `tough`.
     pub(super) fn of(what: &str, error: &Tuf) -> Self {
         let said = fetching(error).map_or_else(|| chain(error), |fetch| fetch.said.clone());
         Self::new(what, reason(error), said)
     }
 }
 
-/// What went wrong while something was fetched.
+/// A transport's failure to fetch a channel file.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{said}")]
 pub struct FetchError {
-    /// The kind of failure.
     pub reason: Reason,
-    /// The details, for people.
+    /// Details of the failure, for administrators.
     pub said: String,
-    /// Who was asked has no such file; everything else is no answer.
+    /// Whether the server reported that the file does not exist. Other failures do not prove that.
     pub absent: bool,
 }
 
 impl FetchError {
-    /// A failure other than a missing file.
+    /// Creates an error for any failure other than a missing file.
     pub fn new(reason: Reason, said: impl Into<String>) -> Self {
         Self { reason, said: said.into(), absent: false }
     }
 
-    /// The server has no such file.
+    /// Creates an error for a file that the server does not have.
     pub fn absent(said: impl Into<String>) -> Self {
         Self { absent: true, ..Self::new(Reason::Unreachable, said) }
     }
@@ -150,7 +148,7 @@ fn reason(error: &Tuf) -> Reason {
     }
 }
 
-/// The reason of what caused an error.
+/// Classifies an error by its chain of causes.
 fn inner(error: &(dyn Error + 'static)) -> Reason {
     if let Some(fetch) = fetching(error) {
         return fetch.reason;
@@ -164,7 +162,7 @@ fn inner(error: &(dyn Error + 'static)) -> Reason {
         .unwrap_or(Reason::Unreachable)
 }
 
-/// What a transport of ours has said, if it was one.
+/// Returns the [`FetchError`] among an error's causes, if one of lockkeeper's transports failed.
 fn fetching<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a FetchError> {
     causes(error).find_map(|cause| cause.downcast_ref::<FetchError>())
 }

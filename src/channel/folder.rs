@@ -1,4 +1,5 @@
-//! A channel in a folder: a medium that was carried here, or what another program has fetched.
+//! A TUF transport that reads a channel from a local directory, such as removable media or the
+//! agent's download spool.
 
 use std::{
     io,
@@ -13,15 +14,15 @@ use url::Url;
 
 use super::error::{FetchError, Reason};
 
-/// How much is read at once.
 const PIECE: usize = 64 * 1024;
 
-/// The files below a folder; nothing that lies elsewhere is ever read, and nothing but plain files.
+/// Reads channel files from a directory. Opens only regular files, and never a path outside the
+/// directory.
 #[derive(Clone, Debug)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// The folder that has `metadata` and `targets`.
+    /// Creates a transport for `path`, the directory that contains `metadata` and `targets`.
     #[must_use]
     pub fn new(path: &Path) -> Self {
         Self(path.to_owned())
@@ -30,9 +31,10 @@ impl Folder {
     fn open(&self, relative: &str) -> io::Result<std::fs::File> {
         let path = Path::new(relative);
         if path.components().any(|part| !matches!(part, Component::Normal(_))) {
-            return Err(io::Error::other("it lies elsewhere"));
+            return Err(io::Error::other("the path leads outside the channel directory"));
         }
-        // Step by step: whoever writes the folder may have put a link anywhere in it.
+        // Open one component at a time, because the directory's writer may have put a symlink
+        // anywhere in the path.
         let folder = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
         let mut at = rustix::fs::open(&self.0, folder, Mode::empty())?;
         let parts: Vec<_> = path.components().map(Component::as_os_str).collect();
@@ -42,11 +44,11 @@ impl Folder {
         for part in folders {
             at = rustix::fs::openat(&at, *part, folder | OFlags::NOFOLLOW, Mode::empty())?;
         }
-        // A pipe is not waited for.
+        // `O_NONBLOCK` keeps the open from blocking on a FIFO.
         let file = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let file = rustix::fs::openat(&at, *name, file, Mode::empty())?;
         if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) != FileType::RegularFile {
-            return Err(io::Error::other("it is no plain file"));
+            return Err(io::Error::other("not a regular file"));
         }
         Ok(file.into())
     }

@@ -1,9 +1,10 @@
-//! Release channels as they come over the network: TUF repositories of static files
-//! (<https://theupdateframework.github.io/specification/latest/>), read by `tough`.
+//! Reads and verifies release channels, which are TUF repositories of static files
+//! (<https://theupdateframework.github.io/specification/latest/>), using the crate `tough`.
 //!
-//! Whatever they are fetched with ([`remote::Remote`], [`folder::Folder`]) is not trusted: a file
-//! counts only when the signed metadata names it, byte for byte. [`client::Client`] keeps what was seen
-//! last, durably, so that nothing older is believed.
+//! The transport ([`directory::DirectoryTransport`], or HTTP in `lockkeeper-download`) is not
+//! trusted: a file is accepted only if it matches the signed metadata exactly.
+//! [`client::ChannelClient`] stores the last verified metadata durably, so that older metadata is
+//! rejected.
 
 pub mod client;
 mod error;

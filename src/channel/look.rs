@@ -1,4 +1,5 @@
-//! A node's look at the channel that it follows.
+//! A channel check: verifies the channel that a node follows and chooses the node's release. The
+//! agent and the executor each run it.
 
 use jiff::Timestamp;
 use lockkeeper_core::channel::{
@@ -14,26 +15,23 @@ use super::{
     client::{Channel, Client},
 };
 
-/// What a channel has for a node.
+/// The result of checking a channel for one node.
 #[derive(Debug)]
 pub struct Look {
-    /// The release whose packages it may have: the one to update to, or the one that runs. `None`:
-    /// nothing may be installed.
+    /// The release whose packages the node may install: the update target, or else the running
+    /// release. `None` if nothing may be installed.
     pub release: Option<Release>,
-    /// It is older than what is installed, and that was withdrawn.
+    /// Whether the release is older than the installed one, which was recalled.
     pub back: bool,
-    /// Until when all of this may be believed.
+    /// When the channel's signatures expire, and this result with them.
     pub until: Timestamp,
-    /// For people.
+    /// The summary of the check that is shown to administrators.
     pub report: Report,
-    /// All that the channel has.
+    /// The verified channel, for reading further files.
     pub channel: Channel,
 }
 
-/// Reads what the channel `name` has, checks it, and decides for a node.
-///
-/// # Errors
-/// When the channel cannot be had or is not believed; then nothing is remembered of it.
+/// Fetches and verifies the channel `name`, and chooses the release for `node`.
 pub async fn look<T>(
     client: &Client,
     transport: T,
@@ -68,8 +66,8 @@ where
     Ok(Look { release, back: choice.back, until: channel.expires(), report, channel })
 }
 
-/// What is said of the time between two looks, by the server that paces before the channel, within reason:
-/// from ten seconds to a day.
+/// Returns the seconds until the next channel check, clamped to between ten seconds and one day.
+/// The pacing server's interval takes precedence over the listing's.
 fn wait(listing: &Listing, node: &Node) -> Option<u64> {
     let paced = node.paced.as_ref().and_then(|paced| paced.wait);
     paced.or(listing.poll_seconds).map(|seconds| seconds.clamp(10, 24 * 3600))

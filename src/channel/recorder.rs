@@ -1,4 +1,5 @@
-//! Keeps the metadata that comes by, so that it can be given to others who check it for themselves.
+//! A TUF transport wrapper that records the metadata that it fetches, so that a mirror can pass the
+//! metadata on to clients, which verify it themselves.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +10,10 @@ use futures_util::{StreamExt, stream};
 use tough::{Bytes, IntoVec, Transport, TransportError, TransportStream, async_trait};
 use url::Url;
 
-/// Metadata is small: more than this is not kept, and a reader refuses it as well.
+/// The maximum size of a recorded metadata file. The TUF client rejects larger files anyway.
 const MOST: usize = 32 * 1024 * 1024;
 
-/// A transport, and what of the metadata has come through it. Clones share that.
+/// A transport that records the metadata fetched through it. Clones share the recording.
 #[derive(Clone, Debug)]
 pub struct Recorder<T> {
     inner: T,
@@ -20,13 +21,14 @@ pub struct Recorder<T> {
 }
 
 impl<T> Recorder<T> {
-    /// Listens to `inner`.
+    /// Wraps the transport `inner`.
     #[must_use]
     pub fn of(inner: T) -> Self {
         Self { inner, seen: Arc::default() }
     }
 
-    /// What has come through, by its path in the channel. Nothing of it is checked.
+    /// Returns the recorded metadata files by their path in the channel. The recorder does not
+    /// verify them.
     #[must_use]
     pub fn seen(&self) -> BTreeMap<String, Vec<u8>> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -47,7 +49,7 @@ impl<T: Transport + Clone + 'static> Transport for Recorder<T> {
     }
 }
 
-/// What comes, but not much more than `most` bytes of it.
+/// Reads a stream into memory, and stops soon after it exceeds `limit` bytes.
 pub async fn collect(stream: TransportStream, most: usize) -> Result<Vec<u8>, TransportError> {
     let mut had = 0;
     let bounded = stream.take_while(move |piece| {

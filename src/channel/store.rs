@@ -1,7 +1,7 @@
-//! What a client remembers of a channel: the newest root, and the last metadata it believed.
+//! A channel client's persistent state: the newest TUF root and the last verified metadata.
 //!
-//! To forget it is to believe what is older, so it changes as a whole or not at all: a copy is
-//! worked on, and takes the old one's place when everything was found to be good.
+//! Losing this state would make the client accept older metadata, so it is replaced atomically. The
+//! client works on a copy, which replaces the old state only after verification has succeeded.
 
 use std::{
     fs, io,
@@ -14,27 +14,27 @@ use serde_json::Value;
 
 use super::error::{ChannelError, Reason};
 
-/// The documents in it.
 const ROOT: &str = "root.json";
 const TIMESTAMP: &str = "timestamp.json";
 
-/// A channel's memory.
+/// The directories that hold a channel's last verified TUF metadata.
 #[derive(Debug)]
 pub(super) struct Store {
     current: PathBuf,
-    /// What `tough` works on, for as long as the channel is open.
+    /// The working copy that `tough` uses while the channel is open.
     work: PathBuf,
     next: PathBuf,
 }
 
 impl Store {
-    /// The one in this folder, which is made if need be.
+    /// Returns the metadata store in `dir`. The directory is created on first use.
     pub(super) fn at(folder: &Path) -> Self {
         let [current, work, next] = ["current", "work", "next"].map(|name| folder.join(name));
         Self { current, work, next }
     }
 
-    /// A copy to work on. What cannot be read is not treated as though it were not there.
+    /// Creates the working copy of the stored metadata and returns its path. Unreadable metadata is
+    /// an error, and is never treated as missing.
     pub(super) fn begin(&self) -> Result<PathBuf, ChannelError> {
         let copied = self.copy(&self.work).map_err(|error| unusable(&self.current, &error));
         copied.map(|()| self.work.clone())
@@ -45,7 +45,7 @@ impl Store {
         if self.current.exists() { copy(&self.current, to) } else { Ok(()) }
     }
 
-    /// Puts what was worked out into the old one's place, durably.
+    /// Replaces the stored metadata with the working copy, atomically and durably.
     pub(super) fn commit(&self) -> Result<(), ChannelError> {
         self.exchange().map_err(|error| unusable(&self.next, &error))
     }
@@ -65,7 +65,7 @@ impl Store {
         state_file::sync_dir(&self.current)
     }
 
-    /// The newest root that was believed.
+    /// Returns the newest verified TUF root, if one is stored.
     pub(super) fn root(&self) -> Result<Option<Vec<u8>>, ChannelError> {
         let path = self.current.join(ROOT);
         match fs::read(&path) {
@@ -75,7 +75,7 @@ impl Store {
         }
     }
 
-    /// Refuses another timestamp under a number that was seen.
+    /// Rejects timestamp metadata that differs from the stored one but has the same version number.
     pub(super) fn same_number_same_document(&self) -> Result<(), ChannelError> {
         let signed = |folder: &Path| -> Option<Value> {
             let text = fs::read(folder.join(TIMESTAMP)).ok()?;
@@ -92,7 +92,7 @@ impl Store {
     }
 }
 
-/// An empty folder, whatever was there.
+/// Creates `dir` as an empty directory, deleting any previous contents.
 fn empty(folder: &Path) -> io::Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder)?;
@@ -100,7 +100,8 @@ fn empty(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)
 }
 
-/// Copies documents; one that is torn is no document.
+/// Copies the metadata files of a directory. Fails on a file that is not valid JSON, such as a
+/// partly written one.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -115,5 +116,5 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 fn unusable(path: &Path, error: &io::Error) -> ChannelError {
     let said = format!("{}: {error}", path.display());
-    ChannelError::new("what was seen before", Reason::Store, said)
+    ChannelError::new("stored metadata", Reason::Store, said)
 }
