@@ -1,4 +1,5 @@
-//! Bringing what a channel has from its mirrors into the spool, for another program to check for itself.
+//! Fetches a channel from its mirrors into the spool directory, where the executor reads it and
+//! verifies it again.
 
 use std::path::Path;
 
@@ -22,11 +23,11 @@ use super::{
     spool::Spool,
 };
 
-/// Fetches what a node may have, by what it knows, into the spool in `folder`. What cannot be fetched leaves the
-/// spool as it was.
+/// Fetches the channel and the release chosen for `node` into the spool below `dir`. A failed fetch
+/// leaves the spool unchanged.
 ///
 /// # Errors
-/// When no mirror has a channel that can be believed: what the first one that answered lacks.
+/// If no mirror has a valid channel, returns the error of the first attempt.
 pub async fn bring(
     folder: &Path,
     channel: &Channel,
@@ -43,7 +44,7 @@ pub async fn bring(
             && spool.has_served()
             && may_be_ours(error.reason)
         {
-            debug!("once more without what was kept: {error}");
+            debug!("retrying without the cached channel files: {error}");
             spool = spool.anew();
             seen = look(&client, spool.clone(), &channel.name, node, clock::wall()).await;
         }
@@ -58,11 +59,11 @@ pub async fn bring(
     Err(first.map_or(DownloadError::NoMirror, DownloadError::Channel))
 }
 
-/// Fetches the index of an image into the spool, beside what is there. Answers with it, and with where the
-/// pieces are.
+/// Adds a system image's chunk index to the spool. Returns the index and the path of the image's
+/// data file in the channel.
 ///
 /// # Errors
-/// As [`bring`].
+/// If no mirror has a valid index, returns the error of the first attempt.
 pub async fn bring_index(
     folder: &Path,
     channel: &Channel,
@@ -76,7 +77,8 @@ pub async fn bring_index(
         let spool = Spool::new(&folder.join("spool"), remote);
         let read = async {
             let seen = client.open(spool.clone()).await?;
-            // All of it has to stay that the executor has not read yet.
+            // Fetch the listing too: the spool must keep everything that the executor has not read
+            // yet.
             seen.listing(&channel.name).await?;
             Ok((seen.index(image).await?, seen.data_path(image)?))
         };
@@ -91,7 +93,7 @@ pub async fn bring_index(
     Err(first.map_or(DownloadError::NoMirror, DownloadError::Channel))
 }
 
-/// The mirrors in their order, then with the second one first, and so on.
+/// Returns each rotation of the mirror list, so that every mirror comes first once.
 fn orders(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
     (0..urls.len()).map(|first| {
         let mut urls = urls.to_vec();
@@ -100,17 +102,18 @@ fn orders(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
     })
 }
 
-/// Goes on to the next mirror, where another one may have what this one lacks. Either way the result is
-/// the first error.
+/// Decides whether to try the next mirror after `error`: `Ok` to continue, `Err` to stop. Both
+/// carry the first error that occurred.
 fn next(first: Option<ChannelError>, error: ChannelError) -> Result<ChannelError, DownloadError> {
     let go_on = may_be_the_mirrors(error.reason);
-    debug!("the next mirror is asked first, if there is one: {error}");
+    debug!("trying the next mirror first, if there is one: {error}");
     let first = first.unwrap_or(error);
     if go_on { Ok(first) } else { Err(first.into()) }
 }
 
-/// Whether a mirror that is old, damaged or not honest may be behind it. What cannot be obeyed is the channel's own:
-/// an older listing is no way around it.
+/// Returns whether a stale, corrupt or malicious mirror could have caused the error. An invalid but
+/// correctly signed document is the channel's fault, and must not be bypassed with another mirror's
+/// older listing.
 const fn may_be_the_mirrors(reason: Reason) -> bool {
     matches!(
         reason,
@@ -126,7 +129,7 @@ const fn may_be_the_mirrors(reason: Reason) -> bool {
     )
 }
 
-/// Whether a damaged file of our own may be behind it.
+/// Returns whether a corrupt file in the local spool could have caused the error.
 const fn may_be_ours(reason: Reason) -> bool {
     matches!(
         reason,

@@ -1,4 +1,4 @@
-//! Why a channel cannot be downloaded, and why the server that paces updates cannot be used.
+//! Errors for channel downloads and for requests to pacing servers.
 
 use std::{io, path::PathBuf};
 
@@ -12,16 +12,15 @@ use url::Url;
 /// Why a channel cannot be downloaded from its mirrors.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    /// The channel has no mirror.
-    #[error("it has no address")]
+    #[error("no mirror URL is configured")]
     NoMirror,
     /// The HTTP client cannot be set up.
     #[error(transparent)]
     Client(#[from] HttpError),
-    /// No mirror has a valid channel. This is the error of the first attempt.
+    /// No mirror has a valid channel. Holds the error of the first attempt.
     #[error(transparent)]
     Channel(#[from] ChannelError),
-    /// The downloaded files cannot be stored in this directory.
+    /// The downloaded files cannot be stored in the given directory.
     #[error("{0}: {1}")]
     Spool(PathBuf, #[source] io::Error),
 }
@@ -32,19 +31,19 @@ pub enum PacerError {
     /// The HTTP client cannot be set up.
     #[error(transparent)]
     Client(#[from] HttpError),
-    /// This server gave no usable response.
+    /// The pacing server at the given URL sent no usable response.
     #[error("{0}: {1}")]
     Server(Box<Url>, #[source] ServerProblem),
-    /// No id can be generated for the request.
+    /// No random id can be generated for the request.
     #[error(transparent)]
     Nonce(#[from] NodeError),
     /// The boot id cannot be read.
     #[error(transparent)]
     BootId(#[from] BootIdError),
-    /// The directory of the state file cannot be created.
+    /// The directory for the stored Omaha offer cannot be created.
     #[error("{0}: {1}")]
     Directory(PathBuf, #[source] io::Error),
-    /// The server's offer cannot be stored.
+    /// The Omaha server's offer cannot be stored.
     #[error(transparent)]
     State(#[from] StateFileError),
 }
@@ -55,7 +54,7 @@ impl PacerError {
     }
 }
 
-/// What went wrong with one request.
+/// Why a single request to a pacing server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerProblem {
     #[error(transparent)]
@@ -66,6 +65,6 @@ pub enum ServerProblem {
     Graph(#[from] DocumentError),
     #[error(transparent)]
     Omaha(#[from] ResponseError),
-    #[error("it has not taken what it was told")]
+    #[error("the server did not acknowledge the event")]
     EventIgnored,
 }

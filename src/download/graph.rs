@@ -1,4 +1,4 @@
-//! A server of the Cincinnati protocol, asked what a node may be updated to next.
+//! The Cincinnati client, which asks a pacing server which releases a node may update to next.
 
 use std::{path::Path, time::Duration};
 
@@ -10,29 +10,26 @@ use url::Url;
 
 use crate::error::{PacerError, ServerProblem};
 
-/// How long a server may take.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Bytes of an answer, at most: those of a large distribution have a few hundred thousand.
+/// The maximum response size in bytes. The update graph of a large distribution takes a few hundred
+/// kilobytes.
 const LONGEST: usize = 16 * 1024 * 1024;
 
-/// Who asks.
+/// The details about a node that are sent in a Cincinnati request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asking<'a> {
-    /// The channel's name.
     pub channel: &'a str,
     /// The node's id.
     pub node: &'a str,
-    /// Its architecture, as Rust has it: `x86_64`.
+    /// The node's architecture under its Rust name: `x86_64`.
     pub arch: &'a str,
-    /// The release that runs.
+    /// The release that the node runs.
     pub current: Option<&'a Version>,
 }
 
-/// Asks `url` (the whole address, such as `https://updates.example.com/v1/graph`). The parameters are those
-/// of both dialects; servers leave out what they do not know.
-///
-/// # Errors
-/// Why there is no answer, or none that can be used.
+/// Fetches the update graph from `url`, the full endpoint such as
+/// `https://updates.example.com/v1/graph`, and returns the releases allowed next. Sends the
+/// parameters of both protocol dialects, since servers ignore unknown ones.
 pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<Paced, PacerError> {
     let failed = |error| PacerError::server(url, HttpError::Request(error));
     let client = http::builder(ca_file)?.timeout(PATIENCE).build().map_err(failed)?;
@@ -57,7 +54,7 @@ pub async fn ask(url: &Url, ca_file: Option<&Path>, who: Asking<'_>) -> Result<P
     Ok(Paced { by: url.to_string(), versions: graph.next(who.current), ..Paced::default() })
 }
 
-/// Debian's, and Go's, name of an architecture.
+/// Converts a Rust architecture name to the name that Debian and Go use.
 fn debian(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",

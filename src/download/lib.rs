@@ -1,5 +1,5 @@
-//! Downloads a release channel for the agent: signed metadata, packages and images, and the advice of Omaha
-//! and Cincinnati servers. `lockkeeper-channel` verifies what arrives.
+//! Downloads a release channel for the agent (signed metadata, releases and system images), and
+//! queries Omaha and Cincinnati pacing servers. `lockkeeper-channel` verifies the downloaded files.
 
 pub mod bring;
 mod error;

@@ -1,4 +1,5 @@
-//! A server of the Omaha protocol, asked what a node may be updated to next, and told what comes of it.
+//! The Omaha client, which asks a pacing server which release a node may update to next, and
+//! reports the update's progress.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -26,14 +27,14 @@ use url::Url;
 
 use crate::error::{PacerError, ServerProblem};
 
-/// How long a server may take to answer a question.
+/// The timeout for an Omaha update check or ping.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long it may take to hear of something.
+/// The timeout for an Omaha request that only reports events.
 const HEARING: Duration = Duration::from_secs(10);
-/// Bytes of an answer, at most: one is about one application.
+/// The maximum response size in bytes. An Omaha response covers only one application.
 const LONGEST: usize = 1024 * 1024;
 
-/// A server, as a channel names it.
+/// The Omaha server that is configured for a channel.
 #[derive(Clone, Debug)]
 pub struct Server {
     url: Url,
@@ -42,7 +43,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The one that paces this channel, if it is one of this protocol.
+    /// Returns the channel's pacing server, if it uses the Omaha protocol.
     #[must_use]
     pub fn of(channel: &Channel) -> Option<Self> {
         let Some(Pacer::Omaha { url, app }) = &channel.pacer else { return None };
@@ -55,41 +56,41 @@ impl Server {
 /// Whether the channel has a release that the node would install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// The server is asked for it.
+    /// The node asks the Omaha server for an update.
     Wanted,
-    /// The node only reports that it exists.
+    /// The node only pings the Omaha server.
     NotWanted,
 }
 
-/// A node's side of it: who speaks, and what is remembered of what was said. A server is spoken to once at a
-/// time.
+/// A node's Omaha client, which holds the node's identity and tracks the server's offer on disk.
+/// Requests are sent one at a time.
 #[derive(Debug)]
 pub struct Client {
     node: String,
     name: String,
-    /// Tells this process from others.
+    /// A random session id that identifies this process to the server.
     session: String,
-    /// Where the course is remembered.
+    /// The file that stores the tracked offer.
     path: PathBuf,
-    /// Held from reading that until it is written.
+    /// Held from reading the stored offer until it is written back.
     turn: Mutex<()>,
 }
 
 impl Client {
-    /// One of the node with this id and this name; `path`: where the course is remembered.
+    /// Creates a client for the node with the given id and name. The tracked offer is stored at
+    /// `path`.
     #[must_use]
     pub fn new(node: String, name: String, path: PathBuf) -> Self {
-        // A server does without it.
+        // The session id is optional for the server, so an error here is ignored.
         let session = node::nonce().unwrap_or_default();
         Self { node, name, session, path, turn: Mutex::default() }
     }
 
-    /// Asks what may come next, if an `update` is wanted: a server may count whom it lets
-    /// go. `current`: the release that runs; `when`: whether the node may begin with it. What is offered is
-    /// remembered before it is answered.
+    /// Asks the server which release the node may install next, and stores the offer before
+    /// returning. `current` is the running release.
     ///
-    /// # Errors
-    /// Why that is not known.
+    /// Only pings the server if no update is wanted or the node may not start one yet, because the
+    /// server may count each offer as an update in progress.
     pub async fn ask(
         &self,
         server: &Server,
@@ -100,9 +101,10 @@ impl Client {
         let _turn = self.turn.lock().await;
         let (with, wants) = (&server.with, update == Update::Wanted);
         let mut course = self.recall(with);
-        // What it has offered before goes on, whatever the hour.
+        // An earlier offer that is still open continues even outside the maintenance window.
         let too_early = when != When::Now && !course.as_ref().is_some_and(Course::is_open);
-        // It does not know of an end that it could not be told of, or that needed no cycle.
+        // Report a completed update whose event could not be delivered, or that needed no update
+        // cycle.
         let reached = course.as_mut().filter(|course| course.is_reached(current));
         let events: Vec<Event> =
             reached.and_then(|course| course.tell(News::Healthy)).into_iter().collect();
@@ -112,7 +114,7 @@ impl Client {
             self.remember(course)?;
         }
         if !wants || too_early {
-            let why = too_early.then(|| "it is asked when this node may be updated".to_owned());
+            let why = too_early.then(|| "the server is queried only when this node may start an update".to_owned());
             return Ok(Paced { by: server.url.to_string(), why, ..Paced::default() });
         }
         let offer = response.offer().map_err(|error| PacerError::server(&server.url, error))?;
@@ -128,10 +130,8 @@ impl Client {
         Ok(Paced { by: server.url.to_string(), versions, why, wait })
     }
 
-    /// Tells of news, once, whether they are heard or not.
-    ///
-    /// # Errors
-    /// When they are not.
+    /// Reports an update's progress to the server. The event is sent only once, even if delivery
+    /// fails.
     pub async fn tell(&self, server: &Server, news: News) -> Result<(), PacerError> {
         let _turn = self.turn.lock().await;
         match self.recall(&server.with) {
@@ -140,11 +140,8 @@ impl Client {
         }
     }
 
-    /// Tells what a look at the channel has come to, if that is not what was offered. `current`: the release
-    /// that runs; `target`: the one to be next.
-    ///
-    /// # Errors
-    /// When that is not heard.
+    /// Reports the server's offer as abandoned if a channel check chose a different release.
+    /// `current` is the running release, and `target` is the release chosen next.
     pub async fn looked(
         &self,
         server: &Server,
@@ -175,11 +172,9 @@ impl Client {
         self.send(server, course.from.as_ref(), &[event], About::Events).await.map(drop)
     }
 
-    /// Tells that the node is healthy with what was offered, if that is what runs now: it may be only a part
-    /// of it. That this is over is remembered when it is heard.
-    ///
-    /// # Errors
-    /// When it is not heard.
+    /// Reports a successful update if the node now runs the offered release, which is not the case
+    /// after a partial installation. The offer is closed only once the server acknowledges the
+    /// event.
     pub async fn healthy(
         &self,
         server: &Server,
@@ -227,10 +222,11 @@ impl Client {
             .map_err(|error| PacerError::server(&server.url, error))
     }
 
-    /// What is remembered of this server. What cannot be read is recreated with the next offer.
+    /// Loads the stored offer if it came from `source`. An unreadable file is ignored, and is
+    /// replaced at the next offer.
     fn recall(&self, with: &With) -> Option<Course> {
         let course = state_file::read::<Course>(&self.path, SCHEMA).unwrap_or_else(|error| {
-            warn!("what the server that paces has offered is forgotten: {}", chain(&error));
+            warn!("ignoring the stored offer of the Omaha server, which cannot be read: {}", chain(&error));
             None
         });
         course.filter(|course| course.with == *with)
@@ -244,7 +240,7 @@ impl Client {
     }
 }
 
-/// One request, which is not followed to another address: a redirected POST becomes a GET.
+/// Sends one Omaha request. Redirects are not followed, because a redirected POST becomes a GET.
 async fn post(server: &Server, request: &Request<'_>) -> Result<Vec<u8>, ServerProblem> {
     let patience = if request.about == About::Events { HEARING } else { PATIENCE };
     let builder = http::builder(server.ca_file.as_deref())?;

@@ -1,4 +1,5 @@
-//! Fetches pieces of an image: just those that are missing, several requests at a time.
+//! Downloads the missing chunks of a system image with concurrent HTTP range requests, verifies
+//! them, and streams them to the executor.
 
 use std::{io, mem::take, ops::Range, sync::Arc};
 
@@ -14,46 +15,48 @@ use tokio::{
 
 use super::remote::Remote;
 
-/// The most that is asked for in one request.
+/// The maximum number of compressed bytes in one range request.
 const MOST: u64 = 1 << 20;
-/// The most that one request brings, once it is unpacked.
+/// The maximum size of one request's chunks after decompression.
 const MOST_UNPACKED: u64 = 2 << 20;
-/// So many bytes that are not needed are rather fetched than asked around.
+/// Gaps of up to this many unneeded bytes are downloaded rather than split into two requests.
 const GAP: u64 = 8 * 1024;
-/// Requests at a time, where the pace is not limited.
+/// The number of concurrent requests when the download rate is not limited.
 const AT_ONCE: usize = 5;
 
-/// Why pieces did not get where they should.
+/// Why the chunks of a system image could not be downloaded and passed on.
 #[derive(Debug, thiserror::Error)]
 pub enum PiecesError {
-    /// They are not to be had.
+    /// No mirror delivered valid chunks.
     #[error(transparent)]
     Fetch(FetchError),
-    /// Whoever takes them does not take more.
-    #[error("the pieces that were fetched are not taken")]
+    /// Writing to the receiver of the chunks failed.
+    #[error("cannot pass on the downloaded chunks")]
     Sink(#[from] io::Error),
-    /// There are none of these numbers.
-    #[error("the image has no pieces {0:?}")]
+    /// The requested range includes chunk numbers that the image's index does not have.
+    #[error("chunks {} to {} are not all in the image", .0.0, .0.1.saturating_sub(1))]
     Unknown((u32, u32)),
 }
 
-/// Why a downloaded part of the data file cannot be used.
+/// Why a downloaded byte range of an image's data file cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum PartError {
     #[error(transparent)]
     Decompressor(io::Error),
-    #[error("piece {number} is not what was signed: {source}")]
+    #[error("chunk {number} does not match the signed index: {source}")]
     Piece { number: u32, source: UnpackError },
     #[error(transparent)]
     Task(JoinError),
 }
 
-/// Fetches the pieces with these numbers (runs without their ends) from the data file `path`, unpacks them,
-/// and hands them on as [`wire`](lockkeeper_pieces::wire) says, with its end. Answers with how many
-/// bytes came. A mirror that has a wrong one is left for the next.
+/// Downloads the chunks in the half-open `ranges` from the data file `path`, decompresses and
+/// verifies them, and writes them to `sink` in the [`wire`](lockkeeper_pieces::wire) format.
+/// Returns the number of bytes downloaded. A mirror that sends a corrupt chunk is skipped for the
+/// next one.
 ///
 /// # Errors
-/// When no mirror has them as they were signed, or `sink` does not take them; then the end is missing.
+/// Fails if no mirror has valid chunks or `sink` cannot be written. The stream then has no end
+/// marker.
 pub async fn fetch(
     remote: &Remote,
     path: &str,
@@ -69,12 +72,12 @@ pub async fn fetch(
         let pieces = remote.part(path, part.clone(), |text| unpack(wanted.clone(), text)).await;
         pieces.map(|pieces| (part.end - part.start, pieces)).map_err(PiecesError::Fetch)
     });
-    // Nothing comes while nobody asks for it: what is there is handed on beside that.
+    // Downloads advance only while the stream is polled, so write to `sink` concurrently.
     let (ready, mut taken) = mpsc::channel(1);
     let bringing = async move {
         let mut parts = std::pin::pin!(parts.buffered(at_once));
         while let Some(part) = parts.try_next().await? {
-            // Whoever takes them says why not.
+            // If the receiver is gone, the writing task reports the error.
             let _ = ready.send(part).await;
         }
         Ok::<_, PiecesError>(())
@@ -93,7 +96,8 @@ pub async fn fetch(
     Ok(came)
 }
 
-/// What goes on of a part of the data file that begins with the first of these pieces.
+/// Decompresses and verifies the `wanted` chunks, and encodes them in the wire format. `data` is a
+/// range of the data file that starts at the first wanted chunk.
 async fn unpack(wanted: Arc<[(u32, Piece)]>, text: Vec<u8>) -> Result<Vec<u8>, PartError> {
     let unpacked = spawn_blocking(move || {
         let mut unpacker = Unpacker::new().map_err(PartError::Decompressor)?;
@@ -116,11 +120,11 @@ async fn unpack(wanted: Arc<[(u32, Piece)]>, text: Vec<u8>) -> Result<Vec<u8>, P
     unpacked.await.map_err(PartError::Task)?
 }
 
-/// One request, for pieces that lie near each other.
+/// One HTTP range request for chunks that are close together in the data file.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     numbers: Vec<u32>,
-    /// Their lengths in the image.
+    /// The total size of the request's chunks after decompression.
     unpacked: u64,
 }
 
@@ -136,7 +140,8 @@ impl Request {
         self.numbers.iter().map(|number| (*number, index.pieces()[*number as usize])).collect()
     }
 
-    /// Whether a piece is brought by this request, too.
+    /// Returns whether `chunk` is close enough to be added to this request without exceeding the
+    /// size limits.
     fn joins(&self, index: &Index, piece: &Piece) -> bool {
         let part = self.part(index);
         (part.end..=part.end + GAP).contains(&piece.offset)

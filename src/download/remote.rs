@@ -1,4 +1,5 @@
-//! A channel on web servers: mirrors in order, none of them trusted.
+//! The HTTP transport for a channel. It tries untrusted mirrors in order, and resumes an
+//! interrupted download on the next mirror.
 
 use std::{
     collections::VecDeque,
@@ -22,20 +23,19 @@ use url::Url;
 
 use crate::DownloadError;
 
-/// How many times a request may be sent elsewhere.
 const HOPS: usize = 5;
-/// How often all mirrors are asked for a part.
+/// How many times the whole mirror list is tried for one byte range.
 const ROUNDS: u32 = 3;
 
-/// How a channel's servers are spoken to.
+/// Timeouts and rate limits for downloads from a channel's mirrors.
 #[derive(Clone, Debug)]
 pub struct Manners {
-    /// A server that says nothing for this long is given up.
+    /// A mirror that sends nothing for this long is abandoned.
     pub silence: Duration,
-    /// A server that sends less than this many bytes a second is given up, once it has had
-    /// `silence` to begin with.
+    /// A mirror that averages fewer bytes per second is abandoned, after a grace period of
+    /// `idle_timeout`.
     pub slowest: u64,
-    /// At most so many bytes a second are taken; 0: as many as there are.
+    /// The download rate limit in bytes per second, or 0 for no limit.
     pub fastest: u64,
 }
 
@@ -46,7 +46,8 @@ impl Default for Manners {
 }
 
 impl Manners {
-    /// How long to wait before more is taken, where `had` bytes were in `elapsed`.
+    /// Returns how long to sleep to stay within the rate limit, after `received` bytes arrived in
+    /// `elapsed`.
     #[must_use]
     pub fn pause(&self, had: u64, elapsed: Duration) -> Duration {
         let least = had.saturating_mul(1000).checked_div(self.fastest);
@@ -54,32 +55,33 @@ impl Manners {
     }
 }
 
-/// The mirrors of one channel. Clones share which of them failed last.
+/// Fetches channel files from a list of HTTP mirrors. Clones share the mirror order, in which a
+/// failed mirror moves to the end.
 #[derive(Clone, Debug)]
 pub struct Remote {
     client: Client,
     mirrors: Arc<Mutex<VecDeque<Url>>>,
     manners: Manners,
-    /// A part has come as it should be.
+    /// Whether any byte range has been downloaded and verified, which makes retries worthwhile.
     serves: Arc<AtomicBool>,
 }
 
-/// One file, on its way.
+/// The download of one file or byte range, which can continue on another mirror.
 struct Download {
     remote: Remote,
     path: String,
-    /// Mirrors that have not been asked for what is still to come.
+    /// The mirrors that have not yet been tried for the remaining bytes.
     left: Vec<Url>,
-    /// What answers now, and which mirror's that is.
+    /// The current mirror and its open response.
     answer: Option<(Url, Response)>,
     had: u64,
-    /// Where it ends, if that is not the file's end.
+    /// The offset at which the download ends, or `None` for the end of the file.
     end: Option<u64>,
-    /// Bytes that were had already, and come again.
+    /// The number of leading response bytes to discard, because they were received before.
     skip: u64,
-    /// Which mirror the last of what was had is from.
+    /// The mirror that sent the most recent bytes.
     whose: Option<Url>,
-    /// What was had is from several.
+    /// Whether the received bytes came from more than one mirror.
     is_mixed: bool,
     began: Instant,
     since: u64,
@@ -87,11 +89,8 @@ struct Download {
 }
 
 impl Remote {
-    /// `mirrors`: where the channel's folder is, the best one first. `ca_file`: the authorities that
-    /// their certificates may be of, instead of the system's.
-    ///
-    /// # Errors
-    /// When there is no mirror, or the file cannot be used.
+    /// Creates a transport for the channel's base URLs `mirrors`, in order of preference. `ca_file`
+    /// replaces the system's certificate authorities.
     pub fn new(
         mirrors: &[Url],
         ca_file: Option<&std::path::Path>,
@@ -113,7 +112,7 @@ impl Remote {
         })
     }
 
-    /// Whether no more than so many bytes a second are to be taken.
+    /// Returns whether a download rate limit is set.
     #[must_use]
     pub(crate) const fn is_limited(&self) -> bool {
         self.manners.fastest > 0
@@ -123,7 +122,8 @@ impl Remote {
         self.mirrors.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    /// The next file is asked for elsewhere first.
+    /// Moves a failed mirror to the end of the list, so that later downloads try other mirrors
+    /// first.
     fn put_last(&self, mirror: &Url) {
         let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = mirrors.iter().position(|known| known == mirror)
@@ -133,12 +133,9 @@ impl Remote {
         }
     }
 
-    /// A part of a file in the channel's folder, and what `judge` makes of it. Whoever has sent what that
-    /// refuses is left for the next mirror, as are those that send no parts. All of them are asked up to
-    /// three times, with pauses between, as long as something comes.
-    ///
-    /// # Errors
-    /// When no mirror has sent all of it as it should be.
+    /// Downloads a byte range of a channel file and returns the result of passing it to `verify`.
+    /// Skips a mirror whose data fails verification or that does not support range requests. Tries
+    /// the whole mirror list up to three times, with pauses, provided that some data has arrived.
     pub(crate) async fn part<T, E: Display, F>(
         &self,
         path: &str,
@@ -156,7 +153,7 @@ impl Remote {
         loop {
             match download.next().await {
                 Ok(Some(piece)) => text.extend_from_slice(&piece),
-                Ok(None) => download.give_up("it ends before it should"),
+                Ok(None) => download.give_up("the response ended early"),
                 Err(error) => {
                     let comes = !text.is_empty() || self.serves.load(Ordering::Relaxed);
                     if round == ROUNDS || !comes {
@@ -170,14 +167,15 @@ impl Remote {
             if text.len() < length {
                 continue;
             }
-            // A server may send more than it was asked for.
+            // A server may send more bytes than were requested.
             text.truncate(length);
             match judge(std::mem::take(&mut text)).await {
                 Ok(made) => {
                     self.serves.store(true, Ordering::Relaxed);
                     return Ok(made);
                 }
-                // Whose fault that is shows when one has sent all of it.
+                // The data came from several mirrors. Fetch it all from one, to find out which is
+                // at fault.
                 Err(_) if download.is_mixed => download.ask_alone(),
                 Err(why) => download.give_up(why),
             }
@@ -198,11 +196,12 @@ impl Remote {
             is_mixed: false,
             began: Instant::now(),
             since: 0,
-            last: FetchError::new(Reason::Unreachable, "no mirror is left"),
+            last: FetchError::new(Reason::Unreachable, "all mirrors have been tried"),
         }
     }
 
-    /// Asks one mirror for what comes after the first `had` bytes, up to `end` where there is one.
+    /// Requests `path` from one mirror, from `offset` up to `end` or the end of the file. Returns
+    /// the response and the number of its leading bytes to discard.
     async fn ask(
         &self,
         mirror: &Url,
@@ -217,7 +216,7 @@ impl Remote {
             request = request.header(header::RANGE, format!("bytes={had}-{last}"));
         }
         let answer = match timeout(self.manners.silence, request.send()).await {
-            Err(_) => return Err(FetchError::new(Reason::Slow, format!("{url}: no answer"))),
+            Err(_) => return Err(FetchError::new(Reason::Slow, format!("{url}: timed out waiting for a response"))),
             Ok(Err(error)) if error.is_redirect() => {
                 let said = format!("{url}: {}", http::cause(&error));
                 return Err(FetchError::new(Reason::Redirected, said));
@@ -229,53 +228,53 @@ impl Remote {
             && coding != "identity"
         {
             return Err(unreachable(format!(
-                "{url}: it comes compressed, which was not asked for"
+                "{url}: the server compressed the response, which was not requested"
             )));
         }
         match answer.status() {
             StatusCode::OK if end.is_some() => {
-                Err(unreachable(format!("{url}: all of it was sent, and not a part")))
+                Err(unreachable(format!("{url}: the server ignored the range request and sent the whole file")))
             }
             StatusCode::OK => Ok((answer, had)),
             StatusCode::PARTIAL_CONTENT if starts_at(&answer, had) => Ok((answer, 0)),
-            StatusCode::PARTIAL_CONTENT => Err(unreachable(format!("{url}: another part of it"))),
+            StatusCode::PARTIAL_CONTENT => Err(unreachable(format!("{url}: the server sent the wrong byte range"))),
             status @ StatusCode::NOT_FOUND => Err(FetchError::absent(format!("{url}: {status}"))),
             status => Err(unreachable(format!("{url}: {status}"))),
         }
     }
 }
 
-/// Nobody is led from a server that has proved itself to one that need not.
+/// Follows a limited number of HTTP and HTTPS redirects, but never from HTTPS to HTTP.
 fn follow(attempt: redirect::Attempt<'_>) -> redirect::Action {
     let came_by_tls = attempt.previous().iter().any(|url| url.scheme() == "https");
     let to = attempt.url().clone();
     match to.scheme() {
-        "http" if came_by_tls => attempt.error(format!("it leads to {to}, which is not encrypted")),
+        "http" if came_by_tls => attempt.error(format!("redirect to {to}, which is not encrypted")),
         "http" | "https" if attempt.previous().len() <= HOPS => attempt.follow(),
-        "http" | "https" => attempt.error("it leads in circles"),
-        _ => attempt.error(format!("it leads to {to}")),
+        "http" | "https" => attempt.error("too many redirects"),
+        _ => attempt.error(format!("redirect to {to}, which is not an HTTP or HTTPS URL")),
     }
 }
 
-/// Whether a part begins where the one before it has ended.
+/// Returns whether the `Content-Range` of a partial response starts at `offset`.
 fn starts_at(answer: &Response, had: u64) -> bool {
     let range = answer.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
     range.is_some_and(|range| range.starts_with(&format!("bytes {had}-")))
 }
 
-/// A file of the channel at one mirror.
+/// Returns the URL of a channel file on one mirror.
 fn beside(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
     let mut folder = mirror.clone();
     if !folder.path().ends_with('/') {
         folder.set_path(&format!("{}/", mirror.path()));
     }
-    // A bucket of Amazon's takes a plus for a space.
+    // Escape `+`, because Amazon S3 reads it as a space.
     folder.join(&path.replace('+', "%2B"))
 }
 
 impl Download {
-    /// The next piece; `None` at the end. A mirror that fails is left for the next one, which goes on
-    /// where it stopped.
+    /// Returns the next bytes of the download, or `None` at the end. If a mirror fails, the next
+    /// mirror continues from the same offset.
     async fn next(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
             let Some((mirror, answer)) = &mut self.answer else {
@@ -284,14 +283,14 @@ impl Download {
             };
             let mirror = mirror.clone();
             let error = match timeout(self.remote.manners.silence, answer.chunk()).await {
-                Err(_) => FetchError::new(Reason::Slow, format!("{mirror}: silence")),
+                Err(_) => FetchError::new(Reason::Slow, format!("{mirror}: the transfer stalled")),
                 Ok(Err(error)) => {
                     let said = format!("{mirror}: {}", http::cause(&error));
                     FetchError::new(Reason::Unreachable, said)
                 }
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Ok(Some(piece))) => match self.take(piece).await {
-                    // All of it was had before.
+                    // All bytes of this block were received before.
                     Ok(piece) if piece.is_empty() => continue,
                     Ok(piece) => {
                         self.is_mixed |= self.whose.as_ref().is_some_and(|whose| *whose != mirror);
@@ -307,7 +306,7 @@ impl Download {
         }
     }
 
-    /// Leaves the mirror that answers now for the next one.
+    /// Abandons the current mirror, so that the download continues on the next one.
     fn give_up(&mut self, why: impl Display) {
         if let Some((mirror, _)) = self.answer.take() {
             self.remote.put_last(&mirror);
@@ -315,17 +314,17 @@ impl Download {
         }
     }
 
-    /// Has the mirror that answers now be the next one.
+    /// Closes the current response and makes its mirror the next one to try.
     fn ask_alone(&mut self) {
         self.left.splice(0..0, self.answer.take().map(|(mirror, _)| mirror));
     }
 
-    /// Forgets what was had, but for what is before a part.
+    /// Discards the download's progress and restarts it at the offset `start`.
     fn begin_again(&mut self, start: u64) {
         (self.had, self.skip, self.whose, self.is_mixed) = (start, 0, None, false);
     }
 
-    /// Takes an answer from the next mirror.
+    /// Opens a response from the next mirror that accepts the request.
     async fn connect(&mut self) -> Result<(), FetchError> {
         while !self.left.is_empty() {
             let mirror = self.left.remove(0);
@@ -346,7 +345,8 @@ impl Download {
         Err(self.last.clone())
     }
 
-    /// What is new of a piece, at the pace that is wanted.
+    /// Enforces the minimum and maximum download rates, and returns the part of `bytes` that was
+    /// not received before.
     async fn take(&mut self, piece: Bytes) -> Result<Bytes, FetchError> {
         let length = u64::try_from(piece.len()).unwrap_or(u64::MAX);
         self.since += length;
@@ -390,7 +390,7 @@ impl Transport for Remote {
                 Err(error) => Err(failed(&url, error)),
             }
         });
-        // `tough` wants a stream that may be shared; nobody shares it.
+        // `tough` requires a `Sync` stream, although the stream is never shared.
         Ok(Box::pin(SyncStream::new(pieces)))
     }
 }
@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(slowly.pause(limit, Duration::ZERO), second);
         assert_eq!(slowly.pause(limit, second), Duration::ZERO);
         assert_eq!(slowly.pause(3 * limit, second), 2 * second);
-        // Whatever the pieces are, the whole of them takes as long as it must.
+        // The total time depends only on the total size, not on how the data is split into blocks.
         let mut elapsed = Duration::ZERO;
         for had in (1..=50).map(|piece| piece * 16_384) {
             elapsed += slowly.pause(had, elapsed);

@@ -1,5 +1,6 @@
-//! What was fetched of a channel last, kept so that nothing is fetched twice, and for another program
-//! to read and check for itself ([`Folder`]).
+//! The spool: a directory with the most recently fetched channel files. It avoids repeated
+//! downloads, and the executor reads and verifies the channel from it through
+//! [`DirectoryTransport`].
 
 use std::{
     collections::BTreeMap,
@@ -14,26 +15,28 @@ use lockkeeper_host::state_file;
 use tough::{Transport, TransportError, TransportStream, async_trait};
 use url::Url;
 
-/// More than this is not kept of one document; a reader refuses it as well.
+/// The maximum size of a spooled file. The channel client rejects larger documents anyway.
 const MOST: usize = 65 * 1024 * 1024;
-/// The one document that changes under its name.
+/// The only channel file whose contents change under the same name.
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
-/// A transport that asks `inner` for what the folder does not have yet. All that has a number or a
-/// digest in its name stays what it is. Clones share what has come through.
+/// A caching transport that fetches from `inner` only the files missing from the spool directory.
+/// Files with a version number or digest in their name never change. Clones share the record of
+/// fetched files.
 #[derive(Clone, Debug)]
 pub struct Spool<T> {
     path: PathBuf,
     folder: Folder,
     inner: T,
-    /// Nothing is taken from the folder.
+    /// Whether to ignore the spool directory and fetch every file again.
     anew: bool,
-    /// What was asked for: the text, where it has come again.
+    /// The requested files by path, with their contents if downloaded, or `None` if read from the
+    /// spool.
     seen: Arc<Mutex<BTreeMap<String, Option<Vec<u8>>>>>,
 }
 
 impl<T> Spool<T> {
-    /// One in the folder `path`, which is made if need be.
+    /// Creates a spool in the directory `path`, which is created on the first save.
     #[must_use]
     pub fn new(path: &Path, inner: T) -> Self {
         Self {
@@ -45,11 +48,8 @@ impl<T> Spool<T> {
         }
     }
 
-    /// Keeps what has come through beside what is there; the timestamp is replaced last, so that a reader
-    /// sees what was there before, or all that is new.
-    ///
-    /// # Errors
-    /// When the folder cannot be written.
+    /// Writes the downloaded files to the spool directory and keeps the existing ones. The
+    /// timestamp is replaced last, so a reader sees either the old channel or the complete new one.
     pub fn add(&self) -> io::Result<()> {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         for part in ["metadata", "targets"] {
@@ -64,10 +64,8 @@ impl<T> Spool<T> {
         Ok(())
     }
 
-    /// As [`Self::add`], and removes all else.
-    ///
-    /// # Errors
-    /// When the folder cannot be written.
+    /// Saves the downloaded files like [`Self::save`], then deletes all files that were not
+    /// requested, except root metadata.
     pub fn keep(&self) -> io::Result<()> {
         self.add()?;
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -76,7 +74,8 @@ impl<T> Spool<T> {
                 let entry = entry?;
                 let name = entry.file_name();
                 let is_kept = |name: &str| {
-                    // A reader may have to go from one root to the next.
+                    // Keep all TUF roots, because a client may need to follow the chain from an old
+                    // root.
                     name.ends_with(".root.json") || seen.contains_key(&format!("{part}/{name}"))
                 };
                 if !name.to_str().is_some_and(is_kept) {
@@ -87,14 +86,14 @@ impl<T> Spool<T> {
         Ok(())
     }
 
-    /// Whether anything was taken from the folder.
+    /// Returns whether any file was read from the spool directory instead of being downloaded.
     #[must_use]
     pub(crate) fn has_served(&self) -> bool {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.values().any(Option::is_none)
     }
 
-    /// The same, but nothing is taken from the folder: a file in it may be damaged.
+    /// Returns a spool that downloads every file again, for use when a cached file may be corrupt.
     #[must_use]
     pub(crate) fn anew(self) -> Self {
         Self { anew: true, seen: Arc::default(), ..self }
