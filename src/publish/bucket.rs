@@ -1,4 +1,4 @@
-//! Publishing into a bucket of Amazon S3, or of what speaks its protocol.
+//! Uploads a channel's files to a bucket on Amazon S3 or an S3-compatible server.
 
 use std::{
     env,
@@ -19,82 +19,79 @@ use sync_wrapper::SyncStream;
 use tokio::io::AsyncReadExt as _;
 use url::Url;
 
-/// What a target in a bucket begins with.
+/// The prefix that marks a publishing destination as an S3 bucket.
 pub const SCHEME: &str = "s3://";
-/// A request is signed for so long, and may take as long.
+/// The timeout of an S3 request, and the lifetime of its signature.
 const LIMIT: Duration = Duration::from_secs(300);
-/// A file may be sent this slowly, in bytes a second, beyond that.
+/// The slowest expected upload rate in bytes per second. An upload's timeout grows with the file
+/// size at this rate.
 const SLOWEST: u64 = 100_000;
-/// Servers take no more at once.
+/// The largest object that S3 servers accept in a single upload.
 const LARGEST: u64 = 5 << 30;
-/// How much of a file is read at once.
 const PIECE: usize = 256 * 1024;
-/// Of what a server complains, so many bytes are shown.
+/// The maximum size of an S3 error response that is read for its message.
 const MOST: usize = 4096;
-/// An object that is read has no more than so many bytes.
+/// The maximum size of an object that is downloaded from the bucket.
 const LONGEST: usize = 1 << 20;
-/// Where a file's digest is kept beside it: what a server makes of it (`ETag`) need not be one.
+/// The metadata header that stores an object's SHA-256 digest. The server's `ETag` is not
+/// necessarily a digest.
 const DIGEST: &str = "x-amz-meta-sha256";
 
-/// Why a bucket cannot be used.
+/// Why an S3 bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BucketError {
-    /// This target has an invalid bucket name.
-    #[error("{0}: a bucket has letters, digits, dots and dashes")]
+    #[error("{0}: a bucket name consists of letters, digits, dots and dashes")]
     Name(String),
-    /// A credential is not set.
-    #[error("{target}: {name} is not in the environment")]
+    /// An environment variable with a required AWS credential is not set.
+    #[error("{target}: the environment variable {name} is not set")]
     MissingVariable {
-        /// The bucket's address.
+        /// The bucket's `s3://` URL.
         target: String,
-        /// The variable.
         name: &'static str,
     },
-    /// This endpoint is not a URL.
+    /// The S3 endpoint is not a valid URL.
     #[error("{0}: {1}")]
     EndpointUrl(String, #[source] url::ParseError),
-    /// This endpoint is a URL that cannot hold a bucket.
+    /// The S3 endpoint is a URL that cannot address a bucket.
     #[error("{0}: {1}")]
     Endpoint(String, #[source] rusty_s3::BucketError),
-    /// The client cannot be set up, or a request failed.
+    /// The HTTP client cannot be set up, or a request failed.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// This file cannot be read.
+    /// The local file to upload cannot be read.
     #[error("{0}: {1}")]
     File(PathBuf, #[source] io::Error),
-    /// A file exceeds the limit of one upload.
-    #[error("{name} has {size} bytes, and a bucket takes 5 GiB in one file")]
+    /// A file exceeds the size limit of a single upload.
+    #[error("{name} has {size} bytes, but a bucket accepts at most 5 GiB in one upload")]
     TooLarge {
         /// The file's name in the channel.
         name: String,
-        /// Its size in bytes.
         size: u64,
     },
-    /// The server refused a request.
+    /// The S3 server refused a request.
     #[error(
         "{object}: {status}{}",
         .message.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
     )]
     Refused {
-        /// The object's key.
+        /// The key of the S3 object that the request was for.
         object: String,
-        /// The response's status.
         status: StatusCode,
-        /// The server's explanation.
+        /// The error message from the server's response, if it has one.
         message: Option<String>,
     },
 }
 
-/// Whether caches may keep an object.
+/// Whether HTTP caches may serve an uploaded object without revalidating it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
-    /// The contents under this name never change.
+    /// The object's contents never change, so caches may keep it.
     Immutable,
-    /// The object is replaced when the channel changes.
+    /// The object is replaced when the channel changes, so caches must revalidate it.
     Revalidate,
 }
 
-/// A folder in a bucket.
+/// A client for the objects under one key prefix in an S3 bucket.
 pub struct Bucket {
     place: Place,
     credentials: Credentials,
@@ -103,13 +100,10 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// `s3://BUCKET[/FOLDER]`, with what the environment has for the tools of AWS: `AWS_ACCESS_KEY_ID`,
-    /// `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and `AWS_ENDPOINT_URL` for another server
-    /// than Amazon's.
-    ///
-    /// # Errors
-    /// When something of that is missing or wrong.
-    #[allow(clippy::disallowed_methods)] // that these are in the environment is part of the protocol
+    /// Creates a client for `s3://BUCKET[/PREFIX]` from the standard AWS environment variables:
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and
+    /// `AWS_ENDPOINT_URL` for a server other than Amazon's.
+    #[allow(clippy::disallowed_methods)] // S3 tools conventionally take their settings from the environment
     pub fn of_environment(target: &str) -> Result<Self, BucketError> {
         Self::new(target, |name| env::var(name).ok().filter(|value| !value.is_empty()))
     }
@@ -133,7 +127,8 @@ impl Bucket {
         let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         let other = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
-        // Certificates are for one name before the server's.
+        // A wildcard certificate covers only one label, so a bucket name with dots needs path-style
+        // URLs.
         let alone = other.is_some() || name.contains('.');
         let style = if alone { UrlStyle::Path } else { UrlStyle::VirtualHost };
         let server = other.unwrap_or_else(|| format!("https://s3.{region}.{}", domain(&region)));
@@ -141,7 +136,7 @@ impl Bucket {
             Url::parse(&server).map_err(|error| BucketError::EndpointUrl(server.clone(), error))?;
         let place = Place::new(url, style, name.to_owned(), region);
         let place = place.map_err(|error| BucketError::Endpoint(server, error))?;
-        // A redirection would need another signature.
+        // Do not follow redirects: a redirected request would need a new signature.
         let client = http::builder(None)?.redirect(reqwest::redirect::Policy::none());
         let client = client.timeout(LIMIT).build().map_err(HttpError::Request)?;
         let folder = folder.trim_matches('/');
@@ -149,11 +144,8 @@ impl Bucket {
         Ok(Self { place, credentials, prefix, client })
     }
 
-    /// Has the bucket have a file; `false` when it had the very same already. `digest`: its SHA-256, where
-    /// that is known.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or the upload fails.
+    /// Uploads a file unless the bucket already has an identical object. Returns whether it was
+    /// uploaded. `digest` is the file's SHA-256, if already known.
     pub async fn put(
         &self,
         name: &str,
@@ -200,7 +192,7 @@ impl Bucket {
         Err(refused(&object, answer).await)
     }
 
-    /// What an object has in it; `None` where there is none, or it may not be read.
+    /// Downloads an object. Returns `None` if it does not exist or cannot be read.
     pub async fn read(&self, name: &str) -> Option<Vec<u8>> {
         let object = format!("{}{name}", self.prefix);
         let action = self.place.get_object(Some(&self.credentials), &object);
@@ -209,7 +201,7 @@ impl Bucket {
         http::body(answer, LONGEST).await.ok()
     }
 
-    /// Whether there is an object of this name that was put with this digest, and has this size.
+    /// Returns whether the object exists with the given digest and size.
     async fn has(&self, object: &str, digest: &str, size: u64) -> Result<bool, BucketError> {
         let action = self.place.head_object(Some(&self.credentials), object);
         let answer = self.client.head(action.sign(LIMIT)).send().await;
@@ -221,14 +213,14 @@ impl Bucket {
                 let length = named(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
                 Ok(named(DIGEST) == Some(digest) && length.is_none_or(|length: u64| length == size))
             }
-            // Whoever may not list a bucket is not told either that an object is not there.
+            // Without permission to list the bucket, S3 returns 403 for a missing object.
             StatusCode::FORBIDDEN => Ok(false),
             _ => Err(refused(object, answer).await),
         }
     }
 }
 
-/// Where Amazon has the servers of a region.
+/// Returns the DNS domain of Amazon's servers in an AWS region.
 fn domain(region: &str) -> &'static str {
     match region.split_once('-') {
         Some(("cn", _)) => "amazonaws.com.cn",
@@ -237,7 +229,7 @@ fn domain(region: &str) -> &'static str {
     }
 }
 
-/// A file's content, read as it is sent.
+/// Returns a request body that streams the contents of a file.
 fn body(file: File, size: u64) -> Body {
     let file = tokio::fs::File::from_std(file).take(size);
     let pieces = stream::try_unfold(file, |mut file| async {
@@ -249,7 +241,7 @@ fn body(file: File, size: u64) -> Body {
     Body::wrap(StreamBody::new(SyncStream::new(pieces)))
 }
 
-/// What a server says, which is XML with a sentence in it.
+/// Builds an error from an S3 error response, using the message in its XML body.
 async fn refused(object: &str, answer: Response) -> BucketError {
     let status = answer.status();
     let body = http::body(answer, MOST).await.unwrap_or_default();
@@ -287,7 +279,7 @@ mod tests {
         let own = with(&[("AWS_ENDPOINT_URL", "https://s3.example.com")]);
         assert_eq!(made("s3://fleet", &own).unwrap(), "https://s3.example.com/fleet/x.json");
         let said = made("s3://fleet", &keys[..1]).unwrap_err();
-        assert_eq!(said, "s3://fleet: AWS_SECRET_ACCESS_KEY is not in the environment");
-        assert!(made("s3://", &keys).unwrap_err().contains("a bucket has letters"));
+        assert_eq!(said, "s3://fleet: the environment variable AWS_SECRET_ACCESS_KEY is not set");
+        assert!(made("s3://", &keys).unwrap_err().contains("a bucket name consists of"));
     }
 }

@@ -1,4 +1,4 @@
-//! Why a channel cannot be published.
+//! Errors for creating, editing and signing a channel.
 
 use std::{io, path::PathBuf};
 
@@ -8,98 +8,86 @@ use semver::Version;
 
 use crate::keys::KeyError;
 
-/// What could not be done; the published channel is as it was.
+/// Why a channel could not be edited or signed. The published channel is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
-    /// A file.
+    /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which one.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// A key.
+    /// A signing key cannot be created or read.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Signing.
     #[error("{what} could not be signed: {said}")]
     Sign {
-        /// Which document.
+        /// The metadata that could not be signed, such as `root` or `targets`.
         what: &'static str,
-        /// Why.
         said: String,
     },
-    /// What is published already cannot be read.
+    /// An existing metadata file in the channel directory cannot be parsed.
     #[error("{path} is damaged: {said}")]
     Damaged {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         said: String,
     },
-    /// What is to be published makes no sense.
+    /// A listing or release is invalid.
     #[error("{what}: {source}")]
     Document {
-        /// Which one.
+        /// Names the invalid document: `channel stable`, `release 2026.9.0`.
         what: String,
-        /// Why.
         source: DocumentError,
     },
-    /// The directory to initialize is in use.
-    #[error("{0} has a channel already")]
+    /// The directory to initialize already contains a channel.
+    #[error("{0} already contains a channel")]
     Exists(PathBuf),
-    /// The directory has no root metadata.
-    #[error("{0} has no channel: rebootctl channel init")]
+    /// The channel directory has no root metadata.
+    #[error("{0} contains no channel: run `rebootctl channel init` to create one")]
     NotInitialized(PathBuf),
-    /// The threshold is zero, or greater than the number of root keys.
-    #[error("{threshold} of {roots} root keys: that cannot be fulfilled")]
+    /// The signature threshold is zero, or greater than the number of root keys.
+    #[error("a threshold of {threshold} is invalid with {roots} root keys: it must be between 1 and the number of keys")]
     Threshold {
-        /// How many keys must sign.
+        /// How many root keys must sign.
         threshold: u64,
-        /// How many keys there are.
+        /// How many root keys exist.
         roots: usize,
     },
-    /// A new root lacks signatures.
-    #[error("{have} root keys are here, {need} must sign: name the others' files")]
+    /// The new root metadata has too few signatures.
+    #[error("{need} root keys must sign, but only {have} could be found: pass the others with --key FILE")]
     TooFewRootKeys {
-        /// How many keys have signed.
+        /// How many root keys have signed.
         have: usize,
-        /// The threshold.
+        /// How many root keys must sign.
         need: u64,
     },
-    /// No listing has this name.
-    #[error("there is no channel {name:?}; there are: {}", .known.join(", "))]
+    #[error("there is no channel {name:?}; available channels: {}", .known.join(", "))]
     UnknownChannel {
-        /// The name that was given.
         name: String,
-        /// The names that exist.
+        /// The names of the channels that exist.
         known: Vec<String>,
     },
-    /// This version is published with other contents.
-    #[error("there is another release {0}: releases do not change")]
+    #[error("release {0} already exists with different contents: releases cannot be changed, so use a new version")]
     ReleaseExists(Version),
-    /// A release cannot contain this image.
+    /// The system image at the given path has an invalid version or size.
     #[error("{0}: {1}")]
     Image(PathBuf, #[source] InvalidImage),
-    /// This image was modified while it was read.
-    #[error("{0} has changed meanwhile")]
+    #[error("{0} changed while it was being read")]
     ImageChanged(PathBuf),
-    /// A target's name has special characters.
-    #[error("{0:?} is no name for a file")]
+    /// A target file's name contains special characters.
+    #[error("{0:?} is not a valid file name")]
     FileName(String),
-    /// The timestamp or the snapshot does not list this file.
-    #[error("the metadata does not name {0}")]
+    /// The timestamp or snapshot metadata does not list the given file.
+    #[error("the metadata does not list {0}")]
     NotInMetadata(String),
-    /// The signatures of the releases have expired, and their key is not available.
+    /// The signature on the releases has expired, and the release key is not available to renew it.
     #[error(
-        "releases were signed until {until}, and nobody believes them any more: {key} has to be there \
-         for another signature"
+        "the signature on the releases expired at {until}, so nodes reject them: the release key {key} is \
+            needed to sign them again"
     )]
     Expired {
-        /// When they expired.
         until: Timestamp,
-        /// The file of the release key.
+        /// The path where the release key is expected.
         key: PathBuf,
     },
 }

@@ -1,4 +1,5 @@
-//! Signing keys: Ed25519, in PKCS#8 PEM files as `openssl genpkey -algorithm ed25519` makes them.
+//! A channel's signing keys: Ed25519 keys in PKCS#8 PEM files, as created by `openssl genpkey
+//! -algorithm ed25519`.
 
 use std::{
     error::Error,
@@ -11,14 +12,14 @@ use std::{
 use aws_lc_rs::signature::Ed25519KeyPair;
 use tough::{async_trait, key_source::KeySource, schema::key::Key, sign::Sign};
 
-/// What a PEM file with such a key is tagged with.
+/// The PEM label of a PKCS#8 private key.
 const TAG: &str = "PRIVATE KEY";
 
-/// A file with a key. It is read only when it is used.
+/// The path of a private signing key. The file is read only when the key is used.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyFile(PathBuf);
 
-/// A key file that cannot be used.
+/// An error about a signing key file, with the file's path.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {problem}")]
 pub struct KeyError {
@@ -26,36 +27,34 @@ pub struct KeyError {
     problem: Problem,
 }
 
-/// What is wrong with a key file.
+/// Why a signing key file cannot be created or used.
 #[derive(Debug, thiserror::Error)]
 enum Problem {
-    #[error("no key could be made")]
+    #[error("cannot generate a key")]
     Generate,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("others can read it (mode {mode:04o}): chmod 600 it")]
+    #[error("the key is accessible to other users (mode {mode:04o}): run chmod 600 on it")]
     Readable { mode: u32 },
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    #[error("it has a {0}, not a {TAG}")]
+    #[error("the file contains a {0}, not a {TAG}")]
     OtherTag(String),
-    #[error("it is no Ed25519 key in PKCS#8")]
+    #[error("not an Ed25519 key in PKCS#8 format")]
     NotEd25519,
-    #[error("keys are not written by those who use them")]
+    #[error("the key file is read-only for the signer")]
     ReadOnly,
 }
 
 impl KeyFile {
-    /// The key in this file.
+    /// Refers to the key file at `path` without reading it.
     #[must_use]
     pub fn at(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
-    /// Makes a new key, which only its owner can read.
-    ///
-    /// # Errors
-    /// When there is a file already, or it cannot be written.
+    /// Generates a key in a new file that only its owner can read. Never overwrites an existing
+    /// file.
     pub fn create(path: &Path) -> Result<Self, KeyError> {
         let key = Self::at(path);
         let pair = Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1());
@@ -71,10 +70,7 @@ impl KeyFile {
         Ok(key)
     }
 
-    /// The public part, as it stands in a root.
-    ///
-    /// # Errors
-    /// When the file cannot be used.
+    /// Returns the public key in the form used in TUF root metadata.
     pub fn public(&self) -> Result<Key, KeyError> {
         Ok(self.pair()?.tuf_key())
     }
@@ -126,7 +122,7 @@ mod tests {
         assert_eq!(KeyFile::at(&path).public().unwrap(), public);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let open = key.public().unwrap_err().to_string();
-        assert!(open.ends_with("others can read it (mode 0644): chmod 600 it"), "{open}");
+        assert!(open.ends_with("accessible to other users (mode 0644): run chmod 600 on it"), "{open}");
     }
 
     #[test]
@@ -140,8 +136,8 @@ mod tests {
         };
         assert!(said("hello").contains("key.pem: "));
         let certificate = pem::encode(&pem::Pem::new("CERTIFICATE", b"x".to_vec()));
-        assert!(said(&certificate).ends_with("it has a CERTIFICATE, not a PRIVATE KEY"));
+        assert!(said(&certificate).ends_with("the file contains a CERTIFICATE, not a PRIVATE KEY"));
         let other = pem::encode(&pem::Pem::new(TAG, b"x".to_vec()));
-        assert!(said(&other).ends_with("it is no Ed25519 key in PKCS#8"));
+        assert!(said(&other).ends_with("not an Ed25519 key in PKCS#8 format"));
     }
 }

@@ -1,15 +1,16 @@
-//! The admin's side of a channel: what is signed, and written for others to fetch.
+//! Creates, signs and publishes release channels for `rebootctl channel`. A channel directory has
+//! this layout:
 //!
 //! ```text
-//! FOLDER/keys/root.pem …      the root's keys; best kept elsewhere
-//! FOLDER/keys/release.pem     signs releases and listings
-//! FOLDER/keys/online.pem      signs that they are still the newest; may lie on a server
-//! FOLDER/public/metadata      what is published
-//! FOLDER/public/targets
+//! DIR/keys/root-1.pem …    the root keys; best kept offline
+//! DIR/keys/release.pem     signs releases and listings
+//! DIR/keys/online.pem      signs that the published files are current; may be kept on a server
+//! DIR/public/metadata      the published TUF metadata
+//! DIR/public/targets       the published listings, releases and images
 //! ```
 //!
-//! Files are added, and the timestamp is replaced last, so that somebody who reads meanwhile sees the
-//! old channel or the new one.
+//! New files are added first and the timestamp is replaced last, so a concurrent reader sees either
+//! the old channel or the new one.
 
 pub mod bucket;
 mod error;
@@ -56,14 +57,15 @@ use self::{
 };
 use crate::keys::KeyFile;
 
-/// How long each signature is good for.
+/// How long the signatures of each kind of key stay valid.
 #[derive(Clone, Copy, Debug)]
 pub struct Lifetimes {
-    /// The root's: its keys are offline, so rarely used.
+    /// The lifetime of the root metadata. It is long, because the root keys are kept offline.
     pub root: Duration,
-    /// That of releases and listings.
+    /// The lifetime of the signature on releases and listings.
     pub release: Duration,
-    /// That of the newest version of all; a channel that nobody tends stops being believed then.
+    /// The lifetime of the timestamp and snapshot metadata. Nodes stop trusting a channel that is
+    /// not refreshed within this time.
     pub online: Duration,
 }
 
@@ -75,26 +77,24 @@ impl Default for Lifetimes {
     }
 }
 
-/// A channel's folder, and what is to be changed in it.
+/// Edits and signs the channels in one directory. Changes are pending until they are committed.
 #[derive(Debug)]
 pub struct Publisher {
     folder: PathBuf,
     lifetimes: Lifetimes,
     root: Signed<Root>,
-    /// `version`, by role; what is written next has one more.
+    /// The current metadata version of each TUF role. The next write increments it.
     versions: BTreeMap<&'static str, u64>,
-    /// Length and digest, by name.
+    /// The length and digest of each target file, by name.
     targets: Map<String, Value>,
-    /// New files, by name.
+    /// The contents of target files that are not committed yet, by name.
     new: BTreeMap<String, Vec<u8>>,
 }
 
 impl Publisher {
-    /// Makes a folder with new keys and the empty channels `names`. `roots`: how many keys the root
-    /// has; `threshold`: how many of them must sign another root.
-    ///
-    /// # Errors
-    /// When there is something already, or it cannot be written.
+    /// Initializes a channel directory with new keys and the empty channels `names`. `roots` is the
+    /// number of root keys, and `threshold` is how many of them must sign a new root. Fails if the
+    /// directory already has a channel.
     pub async fn create(
         folder: &Path,
         names: &[String],
@@ -137,10 +137,7 @@ impl Publisher {
         Ok(publisher)
     }
 
-    /// The channel in this folder, as it was published last.
-    ///
-    /// # Errors
-    /// When there is none, or it is damaged.
+    /// Opens an existing channel directory in its last committed state.
     pub fn open(folder: &Path, lifetimes: Lifetimes) -> Result<Self> {
         let number = newest_root(folder)?;
         let root: Signed<Root> = read(&metadata(folder, &format!("{number}.root.json")))?;
@@ -153,7 +150,7 @@ impl Publisher {
         let path = metadata(folder, &format!("{release}.targets.json"));
         let targets: Value = read(&path)?;
         let targets = targets["signed"]["targets"].as_object().cloned();
-        let damaged = || PublishError::Damaged { path, said: "it has no targets".to_owned() };
+        let damaged = || PublishError::Damaged { path, said: "the metadata has no targets".to_owned() };
         let versions = BTreeMap::from([
             ("timestamp", freshness.signed.version.get()),
             ("snapshot", snapshot),
@@ -169,10 +166,7 @@ impl Publisher {
         })
     }
 
-    /// The listing of a channel as it is here.
-    ///
-    /// # Errors
-    /// When there is no such channel.
+    /// Returns the listing of the channel `name`, including uncommitted changes.
     pub fn listing(&self, name: &str) -> Result<Listing> {
         let Some(text) = self.text(&listing_name(name))? else {
             return Err(PublishError::UnknownChannel {
@@ -183,17 +177,14 @@ impl Publisher {
         Listing::parse(&text, name).map_err(|source| document(format!("channel {name}"), source))
     }
 
-    /// A release as it is here; `None` when there is none of this version.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Returns the release with the given version, committed or not, or `None` if there is none.
     pub fn release(&self, version: &Version) -> Result<Option<Release>> {
         let Some(text) = self.text(&release_name(version))? else { return Ok(None) };
         let release = Release::parse(&text, version);
         release.map(Some).map_err(|source| document(format!("release {version}"), source))
     }
 
-    /// The names of all channels.
+    /// Returns the sorted names of all channels in the directory.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<String> =
@@ -213,10 +204,7 @@ impl Publisher {
         text.map(Some).map_err(|source| PublishError::File { path, source })
     }
 
-    /// Puts a listing in; it is published by [`Self::commit`].
-    ///
-    /// # Errors
-    /// When nobody could obey it.
+    /// Validates a listing and adds or replaces it. [`Self::commit`] publishes it.
     pub fn put_listing(&mut self, listing: &Listing) -> Result<()> {
         let name = &listing.channel;
         let text = encode(listing);
@@ -225,10 +213,11 @@ impl Publisher {
         self.put(listing_name(name), text)
     }
 
-    /// Puts a new release in; it is published by [`Self::commit`].
+    /// Validates and adds a release. [`Self::commit`] publishes it.
     ///
     /// # Errors
-    /// When nobody could obey it, or there is another of this version: a release never changes.
+    /// Fails if the release is invalid, or if its version exists with different contents: releases
+    /// are immutable.
     pub fn put_release(&mut self, release: &Release) -> Result<()> {
         let version = &release.version;
         if self.release(version)?.is_some_and(|known| known != *release) {
@@ -240,11 +229,9 @@ impl Publisher {
         self.put(release_name(version), text)
     }
 
-    /// Puts an image in: its pieces are written beside what is published, where nobody sees them before
-    /// [`Self::commit`]. An image that is there already is not packed again. Answers with its digest and size.
-    ///
-    /// # Errors
-    /// When no release could have it, it cannot be read, or its pieces cannot be written.
+    /// Adds a system image and returns its digest and size. The data file is written to the
+    /// published directory at once, but clients cannot see it before [`Self::commit`]. An image
+    /// that the channel already has is not packed again.
     pub fn put_image(&mut self, image: &Path, version: &str) -> Result<SystemImage> {
         let failed = |path: &Path| {
             let path = path.to_owned();
@@ -260,7 +247,7 @@ impl Publisher {
         if self.targets.contains_key(&index) && self.targets.contains_key(&data) {
             return Ok(made);
         }
-        // Not in what is published: rsync would carry it.
+        // Keep the temporary file outside `public`, or rsync would upload it.
         let part = self.folder.join("image.part");
         let mut file = File::create(&part).map_err(failed(&part))?;
         let packed = pieces::pack(&mut open()?, &mut file).map_err(failed(image))?;
@@ -279,7 +266,7 @@ impl Publisher {
         Ok(made)
     }
 
-    /// Puts a file in, under a plain name.
+    /// Adds a pending target file. Rejects a name with special characters.
     fn put(&mut self, name: String, text: Vec<u8>) -> Result<()> {
         if !lockkeeper_core::channel::release::plain(&name) {
             return Err(PublishError::FileName(name));
@@ -291,10 +278,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Signs and publishes what was put in.
-    ///
-    /// # Errors
-    /// When a key is missing, or something cannot be written.
+    /// Writes the pending files and signs new targets, snapshot and timestamp metadata. Needs the
+    /// release key and the online key.
     pub async fn commit(&mut self, now: Timestamp) -> Result<()> {
         let keys = Keys::of(&self.folder);
         for (name, text) in std::mem::take(&mut self.new) {
@@ -317,12 +302,9 @@ impl Publisher {
         self.refresh_with(described, now).await
     }
 
-    /// Signs again that what is published is the newest; only the online key is needed. Where the key for releases
-    /// is there as well, and half of the time of their signature is over, that is renewed, too. Answers with until
-    /// when it lasts.
-    ///
-    /// # Errors
-    /// When a key that is needed is missing, or something cannot be written.
+    /// Re-signs the snapshot and timestamp metadata, which needs only the online key. Also renews
+    /// the release signature if half of its lifetime has passed and the release key is available.
+    /// Returns when the release signature expires.
     pub async fn refresh(&mut self, now: Timestamp) -> Result<Timestamp> {
         let number = self.versions.get("targets").copied().unwrap_or_default();
         let path = metadata(&self.folder, &format!("{number}.targets.json"));
@@ -384,7 +366,7 @@ fn document(what: String, source: DocumentError) -> PublishError {
 }
 
 fn encode<T: Serialize>(document: &T) -> Vec<u8> {
-    // Maps with keys of text, and numbers that were read from JSON: nothing that JSON cannot have.
+    // Serialization cannot fail: all map keys are strings, and all numbers were parsed from JSON.
     serde_json::to_vec_pretty(document).unwrap_or_default()
 }
 
@@ -401,7 +383,7 @@ fn version_in<T: Serialize>(document: &Signed<T>, name: &str) -> Result<u64> {
     version.ok_or_else(|| PublishError::NotInMetadata(name.to_owned()))
 }
 
-/// The highest number that a root has here.
+/// Returns the highest version of the root metadata in the channel directory.
 fn newest_root(folder: &Path) -> Result<u64> {
     let path = folder.join("public/metadata");
     let entries = match fs::read_dir(&path) {

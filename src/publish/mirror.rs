@@ -1,4 +1,4 @@
-//! A copy of a channel: all of it, checked, for others to fetch from.
+//! Makes a complete, verified copy of a channel that nodes can use as a mirror.
 
 use std::{
     fs, io,
@@ -13,20 +13,20 @@ use lockkeeper_channel::{
 use lockkeeper_host::state_file;
 use tough::Transport;
 
-/// How many files came, and how many were there.
+/// How many target files a mirror run downloaded, and how many it already had.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copied {
-    /// Those that came.
     pub new: usize,
-    /// Those that were there already.
     pub known: usize,
 }
 
-/// Copies a channel to `folder`, which has `metadata` and `targets` afterwards. Files that nobody names
-/// any more stay; the timestamp is replaced last, so that readers see the old channel or the new one.
+/// Copies and verifies a channel into `metadata` and `targets` below `dir`. Files that the channel
+/// no longer lists are kept. The timestamp is replaced last, so readers see either the old channel
+/// or the new one.
 ///
 /// # Errors
-/// When something is not what was signed; then the copy is as it was, but for files that nobody names.
+/// If verification fails, the copy is unchanged, apart from new files that its metadata does not
+/// list.
 pub async fn mirror<T>(
     transport: T,
     trust: &Path,
@@ -39,7 +39,7 @@ where
     let client = Client::new(trust, &folder.join(".seen"));
     let channel = client.open(recorder.clone()).await?;
     let stored = |path: &Path, error: io::Error| {
-        ChannelError::new("the copy", Reason::Store, format!("{}: {error}", path.display()))
+        ChannelError::new("the mirror directory", Reason::Store, format!("{}: {error}", path.display()))
     };
     for part in ["metadata", "targets"] {
         let path = folder.join(part);
@@ -64,7 +64,8 @@ where
     Ok((channel, copied))
 }
 
-/// A file's name has its digest, and only whole files get there.
+/// Returns whether a target file is already mirrored. Comparing the size is enough, because the
+/// name contains the digest and only complete files are renamed into place.
 fn is_there(path: &Path, size: Option<u64>) -> bool {
     fs::metadata(path).is_ok_and(|about| about.is_file() && Some(about.len()) == size)
 }

@@ -1,4 +1,4 @@
-//! A channel's root: which keys sign what, and how that is changed.
+//! Renews a channel's TUF root metadata, which assigns keys to roles, and rotates keys.
 
 use std::path::PathBuf;
 
@@ -16,12 +16,13 @@ use super::{
 use crate::keys::KeyFile;
 
 impl Publisher {
-    /// Signs another root, good for as long as the first one was; with new keys for `replace`. `more`:
-    /// files with root keys that are not in the folder. What was signed by a key that is replaced is
-    /// signed again.
+    /// Signs new root metadata with a full lifetime, and returns its version. Generates new keys
+    /// for the roles in `replace`, and re-signs the metadata that their old keys signed.
+    /// `extra_root_keys` lists root key files outside the channel directory.
     ///
     /// # Errors
-    /// When there are fewer root keys than must sign, or something cannot be written.
+    /// Fails if fewer root keys are available than the threshold requires, or if a file cannot be
+    /// written.
     pub async fn renew_root(
         &mut self,
         replace: &[Whose],
@@ -78,7 +79,7 @@ fn threshold(root: &Root) -> u64 {
     root.roles.get(&RoleType::Root).map_or(1, |keys| keys.threshold.get())
 }
 
-/// Whether as many of a root's own keys have signed as must.
+/// Checks that `signed` has as many signatures as the threshold of `root` requires.
 fn enough(root: &Root, signed: &Signed<Root>) -> Result<()> {
     let (have, need) = (signed.signatures.len(), threshold(root));
     if have as u64 >= need {
@@ -87,7 +88,7 @@ fn enough(root: &Root, signed: &Signed<Root>) -> Result<()> {
     Err(PublishError::TooFewRootKeys { have, need })
 }
 
-/// Keys that sign for nothing are not carried on.
+/// Removes the keys that no role uses from root metadata.
 fn forget_unused(root: &mut Value) {
     let mut used = Vec::new();
     for role in root["roles"].as_object().into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! The keys that sign a channel, and the first root that names them.
+//! Manages the key files in a channel directory, and builds the initial TUF root metadata that
+//! lists them.
 
 use std::{
     fs,
@@ -16,19 +17,20 @@ use super::{
 };
 use crate::keys::KeyFile;
 
-/// Whose keys.
+/// The purpose of a channel's signing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
-    /// The root's own.
+    /// The keys that sign the root metadata.
     Root,
-    /// The one that signs releases and listings.
+    /// The key that signs releases and listings.
     Release,
-    /// The one that signs what is the newest.
+    /// The key that signs the snapshot and timestamp metadata, which prove that the channel is
+    /// current.
     Online,
 }
 
 impl Whose {
-    /// The roles that these keys sign for.
+    /// Returns the TUF roles that this kind of key signs for.
     fn roles(self) -> &'static [RoleType] {
         match self {
             Self::Root => &[RoleType::Root],
@@ -38,10 +40,10 @@ impl Whose {
     }
 }
 
-/// Where the keys of a folder are.
+/// The `keys` subdirectory of a channel directory.
 pub(super) struct Keys(PathBuf);
 
-/// What a key's file is called before the root that names it is written.
+/// The file extension of a new key until the root metadata that lists it is written.
 const NEW: &str = "new";
 
 impl Keys {
@@ -61,7 +63,8 @@ impl Keys {
         self.0.join("online.pem")
     }
 
-    /// The files of some keys; of the root's, those that are here.
+    /// Returns the paths of a role's key files. `roots` is the number of root keys, whose files may
+    /// be kept elsewhere.
     pub(super) fn files(&self, whose: Whose, roots: usize) -> Vec<PathBuf> {
         match whose {
             Whose::Root => (1..=roots).map(|number| self.root(number)).collect(),
@@ -70,11 +73,12 @@ impl Keys {
         }
     }
 
-    /// Makes new keys, beside those that sign by now.
+    /// Generates pending keys for a role, next to the keys that are currently in use.
     pub(super) fn renew(&self, whose: Whose, roots: usize) -> Result<Vec<KeyFile>> {
         let made = |path: PathBuf| {
             let path = path.with_extension(NEW);
-            // Left by somebody who was interrupted: nobody knows it yet.
+            // A pending key left by an interrupted run is in no root metadata yet, so it can be
+            // replaced.
             if path.exists() {
                 fs::remove_file(&path)
                     .map_err(|source| PublishError::File { path: path.clone(), source })?;
@@ -84,7 +88,7 @@ impl Keys {
         self.files(whose, roots).into_iter().map(made).collect()
     }
 
-    /// Puts new keys into the place of the old ones, once a root names them.
+    /// Replaces the old key files with the pending keys that `root` lists.
     pub fn adopt(&self, root: &Root) -> Result<()> {
         for whose in [Whose::Root, Whose::Release, Whose::Online] {
             for path in self.files(whose, count(root, RoleType::Root)) {
@@ -99,7 +103,7 @@ impl Keys {
     }
 }
 
-/// How many keys a role has.
+/// Returns the number of keys that the root metadata assigns to a role.
 pub(super) fn count(root: &Root, role: RoleType) -> usize {
     root.roles.get(&role).map_or(0, |keys| keys.keyids.len())
 }
@@ -112,7 +116,7 @@ fn is_named(root: &Root, whose: Whose, file: &KeyFile) -> Result<bool> {
     Ok(whose.roles().iter().all(names))
 }
 
-/// A key's id and what stands in a root.
+/// Returns a key's TUF key id, and its public key as JSON for the root metadata.
 fn public(file: &KeyFile) -> Result<(String, Value)> {
     let wrong = |said: String| PublishError::Sign { what: "root", said };
     let public = file.public()?;
@@ -121,7 +125,7 @@ fn public(file: &KeyFile) -> Result<(String, Value)> {
     Ok((hex(&id), value))
 }
 
-/// The first root of a folder whose keys are made.
+/// Builds version 1 of the root metadata from a channel's newly generated keys.
 pub(super) fn first(
     roots: &[KeyFile],
     threshold: u64,
@@ -138,7 +142,7 @@ pub(super) fn first(
     role(root)
 }
 
-/// Has these keys sign for those roles, and no others.
+/// Makes `files` the only keys for the TUF roles of `key_role` in the root metadata.
 pub(super) fn name(
     root: &mut Value,
     whose: Whose,

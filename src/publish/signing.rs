@@ -17,7 +17,7 @@ use tough::{
 use super::error::{PublishError, Result};
 use crate::keys::KeyFile;
 
-/// The version of TUF's specification that `tough` speaks.
+/// The version of the TUF specification that `tough` implements.
 pub(super) const SPEC: &str = "1.0.0";
 
 pub(super) async fn sign<T: Role + Serialize>(
@@ -31,7 +31,7 @@ pub(super) async fn sign<T: Role + Serialize>(
     let signed = SignedRole::new(role, holder, &keys, &SystemRandom::new()).await;
     signed.map_err(|error| {
 let said = match error {
-tough::error::Error::KeysNotFoundInRoot { .. } => "its key is not in the folder keys; put it there, or give renew-root a root key with --key FILE".to_owned(),
+tough::error::Error::KeysNotFoundInRoot { .. } => "the signing key is not in the keys directory; put it there, or pass a root key to renew-root with --key FILE".to_owned(),
 error => chain(&error),
 };
 PublishError::Sign { what, said }
@@ -43,7 +43,7 @@ pub(super) fn role<T: DeserializeOwned>(value: Value) -> Result<T> {
         .map_err(|error| PublishError::Sign { what: "a document", said: error.to_string() })
 }
 
-/// TUF has times to the second.
+/// Formats a time for TUF metadata, which uses whole seconds.
 pub(super) fn stamp(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }

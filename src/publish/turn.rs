@@ -1,19 +1,20 @@
-//! One at a time in a channel's folder: a person's command, a colleague's, and the timer's.
+//! Serializes access to a channel directory between administrators' commands and the refresh timer.
 
 use std::{
     fs::{File, TryLockError},
     path::Path,
 };
 
-/// Nobody else changes or publishes the folder for as long as this is there.
+/// An exclusive lock on a channel directory. Other commands cannot change or publish the directory
+/// until it is dropped.
 #[derive(Debug)]
 pub struct Turn {
     _folder: Option<File>,
 }
 
 impl Turn {
-    /// Waits until it is ours; `waits` is called first, if that takes a while. Where the file system knows no locks,
-    /// nobody is kept waiting.
+    /// Locks the directory, and calls `on_wait` first if another process holds the lock. Continues
+    /// without a lock if the file system does not support locking.
     pub fn take(folder: &Path, waits: impl FnOnce()) -> Self {
         let opened = File::open(folder).ok();
         let locked = opened.filter(|file| match file.try_lock() {
