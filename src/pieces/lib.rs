@@ -1,5 +1,5 @@
-//! Images in pieces: cut where their contents say so, so that two images have most of their pieces in
-//! common, each compressed by itself.
+//! Splits system images into content-defined chunks and reassembles them. Similar images share most
+//! of their chunks, so a node downloads only the difference. Each chunk is compressed separately.
 
 pub mod under_way;
 pub mod wire;
@@ -17,15 +17,14 @@ use lockkeeper_core::{
 use sha2::{Digest as _, Sha256};
 use zstd::bulk::{Compressor, Decompressor};
 
-/// Read at once.
 const BLOCK: usize = 1 << 20;
-/// How hard pieces are compressed: it is done once, and undone on each node.
+/// The zstd compression level. It is high, because an image is compressed once and decompressed on
+/// every node.
 const LEVEL: i32 = 15;
 
-/// An image that was put into a data file.
+/// The result of packing a system image into a data file of compressed chunks.
 #[derive(Debug)]
 pub struct Packed {
-    /// Its pieces.
     pub index: Index,
     /// SHA-256 of the image, lower-case hex.
     pub sha256: String,
@@ -33,12 +32,13 @@ pub struct Packed {
     pub data_sha256: String,
 }
 
-/// BLAKE3 of a piece.
+/// Returns the BLAKE3 digest of a chunk.
 fn digest(piece: &[u8]) -> [u8; 32] {
     blake3::hash(piece).into()
 }
 
-/// Cuts what is read into pieces. The same contents are cut in the same places, wherever they are.
+/// Splits `source` into chunks and calls `on_chunk` for each. Chunk boundaries depend on the
+/// contents, not on their offset in the image.
 pub fn cut(
     source: &mut impl Read,
     mut each: impl FnMut(&[u8]) -> io::Result<()>,
@@ -61,10 +61,11 @@ pub fn cut(
     }
 }
 
-/// Puts an image into a data file. The same image always makes the same file.
+/// Writes the distinct chunks of `image` to `data` in compressed form, and returns their index. The
+/// same image always produces the same data file.
 ///
 /// # Errors
-/// When something cannot be read or written, or the image has too many pieces.
+/// Fails on I/O errors, or if the image has too many chunks.
 pub fn pack(image: &mut impl Read, data: &mut impl Write) -> io::Result<Packed> {
     let (mut made, mut known) = (Builder::default(), HashMap::new());
     let (mut whole, mut written) = (Sha256::new(), Sha256::new());
@@ -90,43 +91,41 @@ pub fn pack(image: &mut impl Read, data: &mut impl Write) -> io::Result<Packed> 
     Ok(Packed { index, sha256, data_sha256 })
 }
 
-/// Pieces are short.
+/// Returns a chunk's length as `u32`. Chunks are far too small to overflow it.
 fn length(piece: &[u8]) -> u32 {
     u32::try_from(piece.len()).unwrap_or(u32::MAX)
 }
 
-/// Why compressed data is not the piece that the index describes.
+/// Why compressed data does not match the chunk that the index describes.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    /// The data is not a zstd frame of at most the piece's length.
-    #[error("it cannot be decompressed: {0}")]
+    /// The data is not a zstd frame, or decompresses to more than the chunk's length.
+    #[error("the data cannot be decompressed: {0}")]
     Decompress(#[source] io::Error),
-    /// The piece is too short.
-    #[error("it has {found} bytes and not {expected}")]
+    /// The decompressed chunk is shorter than the index says.
+    #[error("the data has {found} bytes instead of {expected}")]
     Length {
-        /// Bytes after decompression.
+        /// The chunk's length after decompression.
         found: usize,
-        /// Bytes according to the index.
+        /// The chunk's length according to the index.
         expected: usize,
     },
-    /// The piece has another digest.
-    #[error("it is another")]
+    #[error("the digest differs")]
     Digest,
 }
 
-/// Takes pieces out of what a data file has of them.
+/// Decompresses and verifies chunks from an image's data file.
 pub struct Unpacker(Decompressor<'static>);
 
 impl Unpacker {
-    /// One, for pieces of any image.
-    ///
-    /// # Errors
-    /// When there is no memory for it.
+    /// Creates an unpacker that can be reused for chunks of any image. Fails if zstd cannot
+    /// allocate its context.
     pub fn new() -> io::Result<Self> {
         Ok(Self(Decompressor::new()?))
     }
 
-    /// Puts the piece into `place`, which has its length, if it is the one that the index has.
+    /// Decompresses a chunk into `output`, which must have the chunk's length, and verifies it
+    /// against its index entry.
     pub fn unpack(
         &mut self,
         piece: &Piece,
@@ -146,7 +145,7 @@ impl Unpacker {
 mod tests {
     use super::*;
 
-    /// Bytes that look like none before them, and can be compressed by half.
+    /// Returns pseudo-random bytes that compress to about half their size.
     pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
         let mut state = seed;
         let next = |_| {
@@ -220,8 +219,8 @@ mod tests {
         assert!(
             said(Piece { length: 29_999, ..right }, &packed).contains("cannot be decompressed")
         );
-        assert!(said(Piece { length: 30_001, ..right }, &packed).contains("30000 bytes and not"));
-        assert!(said(Piece { digest: [0; 32], ..right }, &packed).contains("another"));
+        assert!(said(Piece { length: 30_001, ..right }, &packed).contains("30000 bytes instead of"));
+        assert!(said(Piece { digest: [0; 32], ..right }, &packed).contains("digest differs"));
         assert!(said(right, &packed[..9]).contains("cannot be decompressed"));
         assert!(said(right, b"").contains("30000"));
     }

@@ -1,4 +1,5 @@
-//! An image's file while its pieces arrive: each is written wherever the image has it.
+//! Assembles a system image file from chunks as they arrive. Each chunk is written to every offset
+//! at which the image contains it.
 
 use std::{
     fs::File,
@@ -13,30 +14,30 @@ use rustix::fs::{SeekFrom, fstatvfs, seek};
 
 use super::{cut, digest, wire::Pieces};
 
-/// After so many bytes it is seen again how much is free.
+/// Free disk space is checked again after this many bytes have been written.
 const GRANT: u64 = 4 * 1024 * 1024;
 
-/// Pieces that follow each other are written together, up to so many bytes.
+/// Adjacent chunks are combined into one write of up to this many bytes.
 const RUN: usize = 1024 * 1024;
 
-/// The file of an image that is under way.
+/// A system image file that is being assembled from chunks.
 #[derive(Debug)]
 pub struct UnderWay<'a> {
     index: &'a Index,
     file: File,
-    /// Where each piece goes, by its number.
+    /// Pairs of chunk number and byte offset in the image, sorted by chunk number.
     places: Vec<(u32, u64)>,
-    /// Pieces that are there in all their places.
+    /// For each chunk, whether the file contains it at all of its offsets.
     had: Vec<bool>,
-    /// What is to stay free on its file system, in bytes.
+    /// The number of bytes that must stay free on the image's file system.
     spare: u64,
-    /// So many bytes may be written before that is looked at again.
+    /// How many more bytes may be written before free space is checked again.
     granted: u64,
 }
 
 impl<'a> UnderWay<'a> {
-    /// Takes a file up, which has `index.size()` bytes afterwards. Nothing of it is believed. `spare`: so
-    /// many bytes stay free on its file system.
+    /// Resizes `file` to the image's size, and initially treats all chunks as missing. Writes leave
+    /// at least `min_free_bytes` free on the file system.
     pub fn new(index: &'a Index, file: File, spare: u64) -> io::Result<Self> {
         file.set_len(index.size())?;
         let mut places: Vec<_> = index.places().collect();
@@ -45,11 +46,11 @@ impl<'a> UnderWay<'a> {
         Ok(Self { index, file, places, had, spare, granted: 0 })
     }
 
-    /// Finds out which pieces are there already, by reading them.
+    /// Reads the image file to find out which chunks it already contains.
     pub fn look(&mut self) -> io::Result<()> {
         self.had.fill(true);
         if seek(&self.file, SeekFrom::Data(0)).is_err() {
-            // It is one hole.
+            // The file is entirely sparse, so it contains no chunks yet.
             self.had.fill(false);
             return Ok(());
         }
@@ -67,10 +68,11 @@ impl<'a> UnderWay<'a> {
         Ok(())
     }
 
-    /// Copies what is missing and another image has. What cannot be read of that is fetched instead.
+    /// Copies missing chunks from another image on this machine. Chunks that cannot be copied stay
+    /// missing and are downloaded instead.
     ///
     /// # Errors
-    /// When it cannot be read or written, as [`Self::fill`].
+    /// Fails if `other` cannot be read, or on write errors as in [`Self::receive_chunks`].
     pub fn take_from(&mut self, other: &Path) -> io::Result<()> {
         if self.is_complete() {
             return Ok(());
@@ -81,12 +83,13 @@ impl<'a> UnderWay<'a> {
         })
     }
 
-    /// Takes in what comes, until its end. Whoever reads the file back sees whether it was the right thing;
-    /// `complete` is told how much can be, from the beginning on.
+    /// Writes the chunks from the stream `source` to the image file, up to the end marker. The
+    /// chunks are not verified: the caller must read the file back. `on_progress` receives the
+    /// number of leading bytes that are complete and can be read back.
     ///
     /// # Errors
-    /// When it is cut off; or the disk says no: with [`io::ErrorKind::StorageFull`] when it would have less
-    /// left than it is to have.
+    /// Fails if the stream is truncated or a write fails. Returns [`io::ErrorKind::StorageFull`] if
+    /// too little disk space would remain.
     pub fn fill(&mut self, source: impl Read, complete: &mut dyn FnMut(u64)) -> io::Result<()> {
         let mut pieces = Pieces::of(self.index, BufReader::with_capacity(LONGEST, source));
         let (mut run, mut begin) = (Vec::with_capacity(RUN), 0);
@@ -109,7 +112,8 @@ impl<'a> UnderWay<'a> {
                 self.write_at(piece, self.places[place].1)?;
             }
         };
-        // Also what came before it was cut off: it need not come again.
+        // Write the buffered chunks even if the stream was truncated, so that they need not be
+        // downloaded again.
         self.write_at(&run, begin)?;
         ended?;
         complete(self.index.size());
@@ -135,7 +139,8 @@ impl<'a> UnderWay<'a> {
         self.file.write_all_at(bytes, at)
     }
 
-    /// Whether that much may be written; looks now and then.
+    /// Fails if writing `bytes` would leave too little free disk space. Queries the file system
+    /// only when the write budget is used up.
     fn make_room(&mut self, bytes: u64) -> io::Result<()> {
         if self.granted < bytes {
             let stat = fstatvfs(&self.file)?;
@@ -150,13 +155,13 @@ impl<'a> UnderWay<'a> {
         Ok(())
     }
 
-    /// Whether all pieces are there, as far as was seen.
+    /// Returns whether the scan and local copies have provided all chunks of the image.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.had.iter().all(|had| *had)
     }
 
-    /// The numbers of the pieces that are missing, in runs without their ends.
+    /// Returns the numbers of the missing chunks as half-open ranges.
     #[must_use]
     pub fn lacks(&self) -> Vec<(u32, u32)> {
         let missing = self.had.iter().zip(0..).filter(|(had, _)| !**had);
@@ -192,7 +197,7 @@ mod tests {
             UnderWay::new(&self.index, file.unwrap(), 0).unwrap()
         }
 
-        /// What the agent would send of these pieces.
+        /// Returns the stream that the agent would send for the given chunk ranges.
         fn stream(&self, runs: &[(u32, u32)]) -> Vec<u8> {
             let mut stream = Vec::new();
             for number in runs.iter().flat_map(|(from, end)| *from..*end) {
@@ -220,7 +225,7 @@ mod tests {
         assert_eq!(all, [(0, u32::try_from(case.index.pieces().len()).unwrap())]);
         let stream = case.stream(&all);
         let cut = file.fill(&stream[..stream.len() / 2], &mut |_| {}).unwrap_err();
-        assert!(cut.to_string().contains("cut off"), "{cut}");
+        assert!(cut.to_string().contains("ended early"), "{cut}");
         let mut file = case.open();
         file.look().unwrap();
         let left = file.lacks();
@@ -241,7 +246,7 @@ mod tests {
         assert!(lacks < count(&[(0, u32::try_from(case.index.pieces().len()).unwrap())]) / 2);
         file.fill(case.stream(&file.lacks()).as_slice(), &mut |_| {}).unwrap();
         assert!(case.is_whole());
-        // The disk has changed a byte since.
+        // Corrupt one byte of the image file.
         let path = case.dir.path().join("image");
         File::options().write(true).open(path).unwrap().write_all_at(b"!", 1_000).unwrap();
         let mut file = case.open();
@@ -259,13 +264,13 @@ mod tests {
         let good = case.stream(&all);
         let mut said = |text: &[u8]| file.fill(text, &mut |_| {}).unwrap_err().to_string();
         let unknown = [7_000_000_u32.to_be_bytes().as_slice(), &good].concat();
-        assert!(said(&unknown).contains("no piece 7000000"));
+        assert!(said(&unknown).contains("no chunk 7000000"));
         let first = 4 + case.index.pieces()[0].length as usize;
         let again = [&good[..first], &good[..first]].concat();
-        assert!(said(&again).contains("piece 0 came too late"));
+        assert!(said(&again).contains("chunk 0 arrived out of order"));
         let again = [&good[..good.len() - 4], good.as_slice()].concat();
-        assert!(said(&again).contains("piece 0 came too late"));
-        assert!(case.is_whole(), "what came before is there");
+        assert!(said(&again).contains("chunk 0 arrived out of order"));
+        assert!(case.is_whole(), "chunks before the error were written");
     }
 
     #[test]

@@ -1,13 +1,14 @@
-//! Pieces on their way from whoever fetches them to whoever writes them, through a pipe:
+//! The format in which the agent streams downloaded chunks through a pipe to the executor, which
+//! writes them:
 //!
 //! ```text
-//! u32 number of a piece (big-endian), and the piece, as the image has it
+//! u32 chunk number (big-endian), followed by the uncompressed chunk
 //! …
-//! u32 4294967295: that was all
+//! u32 4294967295: end marker
 //! ```
 //!
-//! The length is the index's. They come in the order of their numbers, and what does not come is there
-//! already. Without its end a stream was cut off.
+//! Chunk lengths come from the index. Chunks are sent in ascending order, and those that the
+//! receiver already has are omitted. A stream without the end marker is truncated.
 
 use std::{
     io::{self, Read},
@@ -18,44 +19,43 @@ use lockkeeper_core::channel::index::{Index, LONGEST};
 use rustix::pipe::fcntl_setpipe_size;
 use tokio::net::unix::pipe::Sender;
 
-/// In place of a number: nothing more comes.
+/// The value that marks the end of the stream in place of a chunk number.
 pub const END: u32 = u32::MAX;
 
-/// What everybody may make of a pipe, in bytes (`/proc/sys/fs/pipe-max-size`).
+/// The largest pipe buffer that an unprivileged process may request, in bytes
+/// (`/proc/sys/fs/pipe-max-size`).
 const WIDTH: usize = 1 << 20;
 
-/// The end of a pipe that pieces go into. It is as wide as can be: whenever it is full or empty, somebody
-/// waits.
-///
-/// # Errors
-/// When it is none.
+/// Wraps the write end of the chunk pipe. Enlarges the pipe's buffer to the maximum, because one
+/// side blocks whenever the buffer is full or empty. Fails if `end` is not a pipe.
 pub fn sender(end: OwnedFd) -> io::Result<Sender> {
     if let Err(error) = fcntl_setpipe_size(&end, WIDTH) {
-        tracing::debug!("a pipe stays as narrow as it was: {error}");
+        tracing::debug!("cannot enlarge the pipe buffer: {error}");
     }
     Sender::from_owned_fd(end)
 }
 
-/// What comes through.
+/// Reads chunks from a stream in the wire format.
 #[derive(Debug)]
 pub struct Pieces<'a, R> {
     index: &'a Index,
     source: R,
-    /// The least number that may come. Pieces that come again would never end.
+    /// The lowest chunk number that may come next. Allowing repeated chunks would permit an endless
+    /// stream.
     next: u32,
     piece: Vec<u8>,
 }
 
 impl<'a, R: Read> Pieces<'a, R> {
-    /// Reads pieces of `index` from `source`.
+    /// Creates a reader for a stream with chunks of the image that `index` describes.
     pub fn of(index: &'a Index, source: R) -> Self {
         Self { index, source, next: 0, piece: vec![0; LONGEST] }
     }
 
-    /// The next one: its number, and what is said to be it. `None` at the end.
+    /// Returns the next chunk's number and its unverified contents, or `None` at the end marker.
     ///
     /// # Errors
-    /// When it was cut off, or there is no such piece, or a later one came before.
+    /// Fails if the stream is truncated, or if a chunk is unknown or out of order.
     pub fn read(&mut self) -> io::Result<Option<(u32, &[u8])>> {
         let mut number = [0; 4];
         self.source.read_exact(&mut number).map_err(cut_off)?;
@@ -64,10 +64,10 @@ impl<'a, R: Read> Pieces<'a, R> {
             return Ok(None);
         }
         let Some(known) = self.index.pieces().get(number as usize) else {
-            return Err(io::Error::other(format!("there is no piece {number}")));
+            return Err(io::Error::other(format!("the image has no chunk {number}")));
         };
         if number < self.next {
-            return Err(io::Error::other(format!("piece {number} came too late")));
+            return Err(io::Error::other(format!("chunk {number} arrived out of order")));
         }
         self.next = number + 1;
         let piece = &mut self.piece[..known.length as usize];
@@ -78,7 +78,7 @@ impl<'a, R: Read> Pieces<'a, R> {
 
 fn cut_off(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        io::Error::other("what was fetched was cut off")
+        io::Error::other("the stream of downloaded chunks ended early")
     } else {
         error
     }
