@@ -10,18 +10,18 @@ use std::{
 use lockkeeper_core::error::chain;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Response, redirect};
 
-/// A server that does not take the connection within this is not there.
+/// A server that does not accept a connection within this time counts as unreachable.
 pub const CONNECT: Duration = Duration::from_secs(10);
-/// A connection that was not used for this long is not used again.
+/// Pooled connections that were idle for this long are not reused.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// Why a client cannot be set up, or a response cannot be read. `Display` includes the cause.
+/// Why an HTTP client cannot be set up, or a response cannot be read. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum HttpError {
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("{} has no token of printable ASCII characters", .0.display())]
+    #[error("{} does not contain a token of printable ASCII characters", .0.display())]
     NoToken(PathBuf),
     #[error("{} has no certificate", .0.display())]
     NoCertificate(PathBuf),
@@ -31,26 +31,27 @@ pub enum HttpError {
     BadIdentity { cert: PathBuf, key: PathBuf, error: reqwest::Error },
     #[error("{}", chain(.0))]
     Build(reqwest::Error),
-    /// A request failed; the text is its [`cause`].
+    /// An HTTP request failed. The message comes from [`describe_request_error`].
     #[error("{}", cause(.0))]
     Request(reqwest::Error),
-    #[error("the answer is too long")]
+    #[error("the response is too large")]
     TooLong,
 }
 
-/// How a server is spoken to.
+/// The TLS settings and timeout for an HTTP client that talks to one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
-    /// PEM file with the authorities that its certificate may be of; otherwise the system's.
+    /// A PEM file with the certificate authorities to trust instead of the system's.
     pub ca_file: Option<&'a Path>,
-    /// PEM files with our own certificate and its key.
+    /// The PEM files with the client certificate and its private key.
     pub identity: Option<(&'a Path, &'a Path)>,
     /// How long one request may take.
     pub timeout: Duration,
 }
 
-/// A client for one server. Redirections are not followed, since a redirected POST becomes a GET;
-/// proxies of the environment are not asked, since a lock is near.
+/// Builds an HTTP client for one server. It does not follow redirects, because a redirected POST
+/// becomes a GET. It ignores proxy environment variables, because lock servers are expected to be
+/// nearby.
 pub fn client(peer: &Peer<'_>) -> Result<Client, HttpError> {
     let mut builder = builder(peer.ca_file)?
         .redirect(redirect::Policy::none())
@@ -63,7 +64,7 @@ pub fn client(peer: &Peer<'_>) -> Result<Client, HttpError> {
     builder.build().map_err(HttpError::Build)
 }
 
-/// A client certificate with its key, from PEM files.
+/// Loads a client certificate and its private key from PEM files.
 pub fn identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
     let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
     Identity::from_pem(&pem).map_err(|error| HttpError::BadIdentity {
@@ -73,17 +74,19 @@ pub fn identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
     })
 }
 
-/// What all clients have in common. `ca_file`: PEM file with the authorities that a server's certificate
-/// may be of; otherwise the system's.
+/// Returns a builder with the settings that all of lockkeeper's HTTP clients share. `ca_file` is a
+/// PEM file with the certificate authorities to trust instead of the system's.
 pub fn builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError> {
-    // Whoever is first decides; everybody here decides alike.
+    // Only the first call installs the crypto provider. Later calls fail harmlessly, since all
+    // callers choose the same one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let builder = Client::builder()
-        // Shorter than servers keep connections, so that none is hung up on just when it is used.
+        // Stay below servers' keep-alive timeouts, so that no connection is closed just as it is
+        // reused.
         .pool_idle_timeout(IDLE)
         .user_agent(concat!("lockkeeper/", env!("CARGO_PKG_VERSION")));
     let Some(path) = ca_file else {
-        // A small system has none, and may still speak to servers that need none: those without TLS.
+        // A minimal system may have no CA certificates, but must still be able to use plain HTTP.
         let has_none = rustls_native_certs::load_native_certs().certs.is_empty();
         return Ok(if has_none { builder.tls_certs_only([]) } else { builder });
     };
@@ -95,7 +98,7 @@ pub fn builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError> {
     Ok(builder.tls_certs_only(bundle))
 }
 
-/// All that a server answers, but not more than `most` bytes.
+/// Reads a response body, and fails if it exceeds `limit` bytes.
 pub async fn body(mut answer: Response, most: usize) -> Result<Vec<u8>, HttpError> {
     let mut body = Vec::new();
     while let Some(bytes) = answer.chunk().await.map_err(HttpError::Request)? {
@@ -107,12 +110,13 @@ pub async fn body(mut answer: Response, most: usize) -> Result<Vec<u8>, HttpErro
     Ok(body)
 }
 
-/// A small file's content; the error names it.
+/// Reads a small file. The error includes the file's path.
 pub fn read(path: &Path) -> Result<Vec<u8>, HttpError> {
     fs::read(path).map_err(|source| HttpError::Read { path: path.into(), source })
 }
 
-/// The token in a file; the last one of several, which is the newest where they are being changed.
+/// Reads a bearer token from a file. If the file has several, returns the last, which is the newest
+/// during a token rotation.
 pub fn token(path: &Path) -> Result<String, HttpError> {
     let text = String::from_utf8(read(path)?).unwrap_or_default();
     let token = text.trim().lines().last().unwrap_or_default().trim();
@@ -122,10 +126,10 @@ pub fn token(path: &Path) -> Result<String, HttpError> {
     Ok(token.to_owned())
 }
 
-/// The innermost error, which names the cause, and not the layers above it.
+/// Describes a failed request by its innermost cause, with hints for common TLS mistakes.
 pub fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "no answer in time".to_owned();
+        return "the request timed out".to_owned();
     }
     let mut innermost: &dyn std::error::Error = error;
     while let Some(source) = innermost.source() {
@@ -133,18 +137,18 @@ pub fn cause(error: &reqwest::Error) -> String {
     }
     let said = innermost.to_string();
     if said.contains("InvalidContentType") {
-        return "it does not speak TLS: should the URL begin with http://?".to_owned();
+        return "the server does not speak TLS: should the URL begin with http://?".to_owned();
     }
     if innermost.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
-        return "its answer is not HTTP: should the URL begin with https://?".to_owned();
+        return "the server's response is not HTTP: should the URL begin with https://?".to_owned();
     }
     match said.strip_prefix("invalid peer certificate: ") {
-        Some(why) => format!("its certificate is not accepted: {why}"),
+        Some(why) => format!("the server's certificate is not accepted: {why}"),
         None => plain(innermost),
     }
 }
 
-/// An error of the system as a fragment, without its number.
+/// Formats an error in lower case and without the `(os error N)` suffix, for use inside a message.
 pub fn plain(error: &dyn std::error::Error) -> String {
     let text = error.to_string();
     text.split(" (os error ").next().unwrap_or_default().to_lowercase()
