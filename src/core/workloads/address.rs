@@ -1,19 +1,19 @@
-//! Containers with an address of their own: after a boot their engine may have given it to another one.
+//! Detects IP address conflicts between containers. After a boot, an engine may assign one
+//! container's static address to another container, and the first one then cannot start.
 
-/// A container in one of its networks.
+/// A container's connection to one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Its name.
     pub container: String,
-    /// The network's name.
     pub network: String,
-    /// The address it asks for.
+    /// The static IP address that the container is configured with, if any.
     pub fixed: Option<String>,
-    /// The address it has, while it runs.
+    /// The container's current IP address. `None` unless the container is running.
     pub address: Option<String>,
 }
 
-/// Who has the address that `container` asks for, and does with any other.
+/// Returns the name of the container that occupies the static address of `container`, provided that
+/// the occupant has no static address itself and can therefore move.
 #[must_use]
 pub fn holder<'a>(places: &'a [Place], container: &str) -> Option<&'a str> {
     let wanted =

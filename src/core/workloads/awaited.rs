@@ -1,4 +1,5 @@
-//! What systemd and the container engines still wait for: nothing of ours interrupts it.
+//! Finds workloads that systemd or a container engine still considers to be starting. lockkeeper
+//! does not interrupt these with a rollback or a reboot.
 
 use super::{
     health::Awaited,
@@ -9,8 +10,9 @@ use super::{
 };
 
 impl Observed {
-    /// Everything on the node that is still starting, whether it ran before or not; but for jobs that
-    /// were at work before the disturbance already, since such a one may never end.
+    /// Returns every workload on the node that is still starting, whether or not it ran before the
+    /// update. Oneshot jobs that were already running before the update are excluded, because they
+    /// may never finish.
     #[must_use]
     pub fn awaited(&self, record: &Record) -> Vec<Awaited> {
         let missed = |unit: &Unit| {
@@ -58,8 +60,9 @@ mod tests {
         Timestamp::from_second(second).ok()
     }
 
-    /// The record of `before`, and what is awaited and what fails 100 s after the units of `now` and the
-    /// container began.
+    /// Records the units `before` with a healthy `container`, then observes `now` and `container`
+    /// 100 s after they started. Returns the workloads that are still starting, and the failure
+    /// messages.
     fn look(
         before: &[Unit],
         now: Unit,
@@ -100,7 +103,7 @@ mod tests {
             (vec![db()], starting.clone(), awaited(text, true)),
             (vec![], starting.clone(), awaited(text, false)),
             (vec![], oneshot.clone(), awaited(text, false)),
-            // It was at work before, and may never end.
+            // The job was already running before the update, and may never finish.
             (vec![oneshot.clone()], oneshot, (vec![], vec![])),
             (vec![starting.clone()], starting.clone(), awaited(text, false)),
             (
@@ -121,7 +124,7 @@ mod tests {
             (
                 vec![db()],
                 Unit { restarts: 1, ..is("activating", "auto-restart") },
-                failing("db.service waits to be restarted (success, restarted 1 times by now)"),
+                failing("db.service waits to be restarted (success, restarted 1 times so far)"),
             ),
             (vec![db()], again(at(1095)), failing(text)),
             (vec![db()], again(at(1000)), awaited(text, true)),
@@ -139,7 +142,7 @@ mod tests {
             starting_for: Duration::from_secs(starting_for),
             ..running("db")
         };
-        let text = "container db (docker) is starting, by its health check";
+        let text = "container db (docker) is still starting, according to its health check";
         for (now, is_awaited) in [
             (checked(Health::Starting, 0, 120), true),
             (checked(Health::Starting, 0, 90), false),

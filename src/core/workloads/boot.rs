@@ -1,4 +1,5 @@
-//! What a boot starts by itself.
+//! Predicts whether a workload starts automatically at boot, from systemd's dependency graph and
+//! the containers' restart policies.
 
 use std::collections::BTreeSet;
 
@@ -11,33 +12,34 @@ use super::{
     restore_policy::Restore,
 };
 
-/// Made by a tool at run time: there is no file to start it from after a boot. What generators make, netplan's
-/// among them, they make at each boot.
+/// Returns whether the unit's file was created under `/run` and will be gone after a reboot. Units
+/// from generators, including netplan, do not count, because they are generated again at each boot.
 fn is_made_for_this_boot(unit: &RecordedUnit) -> bool {
     unit.file.starts_with("/run/")
         && !unit.file.contains("/systemd/generator")
         && !unit.name.starts_with("netplan-")
 }
 
-/// Podman's unit that starts containers with the policy `always` at boot.
+/// The unit that starts Podman containers with the restart policy `always` at boot.
 pub const PODMAN_RESTART: &str = "podman-restart.service";
 
-/// Whether a workload comes back after a reboot.
+/// Whether and how a workload comes back after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Comes {
-    /// systemd or its engine starts it; lockkeeper only if they do not.
+    /// systemd or the container engine starts the workload. lockkeeper starts it only if they fail
+    /// to.
     ByItself,
-    /// Nobody but lockkeeper starts it.
-    Started,
-    /// It asks to be left down, or it is not lockkeeper's to start.
+    /// Only lockkeeper starts the workload again.
+    #[serde(rename = "started")] Started,
+    /// The workload stays down, because it is configured that way or lockkeeper must not start it.
     LeftDown,
-    /// It is gone for good.
+    /// Nothing can start the workload again after a reboot.
     Lost,
 }
 
 impl Comes {
-    /// For people.
+    /// Returns the text for the "comes back" column of `rebootctl workloads`.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -49,39 +51,39 @@ impl Comes {
     }
 }
 
-/// What the units of a boot are told by.
+/// A snapshot of systemd's dependency graph, used to predict which units start at boot.
 #[derive(Clone, Debug, Default)]
 pub struct Boot {
-    /// The active units that may carry a workload, all targets, and [`PODMAN_RESTART`].
+    /// The active units that may be workloads, all targets, and [`PODMAN_RESTART`].
     pub units: Units,
-    /// What `default.target` stands for.
+    /// The unit that `default.target` resolves to.
     pub default: String,
-    /// Virtual machines and containers of systemd that nothing starts again.
+    /// Virtual machines and `systemd-nspawn` containers that nothing starts again after a reboot.
     pub machines: Vec<Machine>,
-    /// When it was over.
+    /// When the current boot finished.
     pub ready: Option<Timestamp>,
-    /// The same of root's own service manager, where there is one and it matters.
+    /// The dependency graph of root's user manager (`systemctl --user`), if it runs and is
+    /// relevant.
     pub root: Option<Box<Self>>,
-    /// That one runs from the boot on.
+    /// Whether lingering is enabled for root, so that root's user manager starts at boot.
     pub root_lingers: bool,
 }
 
-/// A machine inside this one, as systemd-machined knows it.
+/// A virtual machine or container that is registered with systemd-machined on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Machine {
-    /// Its name.
     pub name: String,
-    /// Why nothing starts it again.
+    /// Why the guest will not be started again after a reboot.
     pub why: &'static str,
 }
 
 impl Boot {
-    /// What the boot pulls a unit in by; none when it does not.
+    /// Returns the unit that pulls in `name` at boot, or `None` if `name` is not started at boot.
     fn pulls(&self, name: &str) -> Option<&str> {
         self.reaches(name, &mut BTreeSet::new())
     }
 
-    /// Whether it starts a unit that need not be loaded now.
+    /// Returns whether `unit` is started at boot. The unit itself need not be part of the graph.
     pub(crate) fn starts(&self, unit: &Unit) -> bool {
         let mut by = unit.wanted_by.iter().chain(&unit.triggered_by);
         by.any(|by| *by == self.default || self.pulls(by).is_some())
@@ -96,7 +98,7 @@ impl Boot {
             .find(|by| *by == self.default || (seen.insert(by) && self.reaches(by, seen).is_some()))
     }
 
-    /// Whether starting the unit `name` starts `what` as well.
+    /// Returns whether starting the unit `name` also starts `dependency`, directly or indirectly.
     pub(crate) fn needs(&self, what: &str, name: &str) -> bool {
         let mut seen = BTreeSet::from([what]);
         let mut due = vec![what];
@@ -113,9 +115,9 @@ impl Boot {
         }
         match self.pulls(&unit.name) {
             _ if is_made_for_this_boot(unit) => {
-                (Comes::Lost, format!("its file, {}, is gone after a boot", unit.file))
+                (Comes::Lost, format!("its unit file {} does not survive a reboot", unit.file))
             }
-            _ if unit.name == self.default => (Comes::ByItself, "it is the boot's own".to_owned()),
+            _ if unit.name == self.default => (Comes::ByItself, "it is the default target".to_owned()),
             Some(by) => (Comes::ByItself, by.to_owned()),
             None if unit.restore == Restore::No => (Comes::LeftDown, "Restore=no".to_owned()),
             None => (Comes::Started, "nothing pulls it in at boot".to_owned()),
@@ -156,26 +158,28 @@ impl Boot {
         (Comes::Started, format!("restart policy {}", own.policy))
     }
 
-    /// A container's unit that the system does not know may be one of root's own service manager.
+    /// Predicts the outcome for a container whose unit is not started by the system manager. The
+    /// unit may belong to root's user manager instead.
     fn of_root(&self, unit: &str) -> (Comes, String) {
         let Some(own) = self.root.as_ref().filter(|own| own.units.contains_key(unit)) else {
-            return (Comes::Lost, format!("{unit} runs it, and nothing starts that"));
+            return (Comes::Lost, format!("{unit} runs it, but nothing starts that unit"));
         };
-        let runs = format!("{unit} of root's own service manager runs it");
+        let runs = format!("{unit} in root's user manager runs it");
         match own.pulls(unit) {
             Some(_) if self.root_lingers => (Comes::ByItself, runs),
             Some(_) => (
                 Comes::Lost,
-                format!("{runs}, which ends with root's session: loginctl enable-linger"),
+                format!("{runs}, but that manager stops when root logs out: run `loginctl enable-linger`"),
             ),
-            None => (Comes::Lost, format!("{runs}, and nothing starts that at boot: [Install]")),
+            None => (Comes::Lost, format!("{runs}, but nothing starts that unit at boot: add an [Install] section")),
         }
     }
 
-    /// Units that run without a file, so that nothing can start them again.
+    /// Returns the active transient units. They have no unit file, so nothing can start them after
+    /// a reboot.
     pub(super) fn transient(&self, record: &Record) -> impl Iterator<Item = &Unit> {
         let ids: Vec<String> = record.containers.iter().map(|c| c.id.clone()).collect();
-        // Podman's own, for the health check of a container.
+        // Podman creates transient units for health checks, named after the container's id.
         let check =
             move |name: &str| ids.iter().any(|id| id.len() >= 12 && name.starts_with(id.as_str()));
         self.units.values().filter(move |unit| {

@@ -1,35 +1,38 @@
-//! What the admin's own checks say of a node, and what of it counts against an update.
+//! Evaluates the results of the administrator's health checks and probes, and decides which
+//! failures count against an update.
 
-/// What one check found.
+/// The result of running one health check or probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// `check 10-disk.sh`, `probe shop`
+    /// The display name of the check, such as `check 10-disk.sh` or `probe shop`.
     pub name: String,
-    /// A node it fails on is not healthy. Otherwise it is only reported.
+    /// Whether a failure of this check makes the node unhealthy. Failures of optional checks are
+    /// only reported.
     pub required: bool,
-    /// What it says.
     pub answer: Answer,
 }
 
-/// What a check says; the texts are whole sentences without a full stop, and name it.
+/// The outcome of a health check. Each message is a sentence that names the check, without a final
+/// full stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// All is well.
     Good,
-    /// Something is wrong, or it was not found out in time.
+    /// The check reported a problem or timed out.
     Bad(String),
-    /// It may not be executed, or could not be: nobody can say how the node is by it.
+    /// The check was not allowed to run or could not be run, so it says nothing about the node's
+    /// health.
     Unable(String),
 }
 
-/// What is wrong with the node. A check of `known` failed before the node was disturbed already, and is
-/// not held against it; but one that cannot be made is.
+/// Returns the messages of the required checks that make the node unhealthy. Checks in
+/// `failed_before` already failed before the update and are ignored, unless they cannot be run at
+/// all.
 #[must_use]
 pub fn failing(findings: &[Finding], known: &[String]) -> Vec<String> {
     wrong(findings, known).map(|(_, text)| text.clone()).collect()
 }
 
-/// The names of the same checks.
+/// Returns the names of the checks that [`failure_messages`] reports.
 #[must_use]
 pub fn failing_names(findings: &[Finding], known: &[String]) -> Vec<String> {
     wrong(findings, known).map(|(name, _)| name.clone()).collect()
@@ -46,18 +49,19 @@ fn wrong<'a>(
     })
 }
 
-/// What is wrong, and does not count: with checks that are only reported.
+/// Returns the failure messages of optional checks, which are reported but do not affect the node's
+/// health.
 #[must_use]
 pub fn remarks(findings: &[Finding]) -> Vec<&str> {
     let reported = findings.iter().filter(|finding| !finding.required);
     reported.filter_map(|finding| finding.answer.sentence()).collect()
 }
 
-/// The names and sentences of the checks that fail already, before the node is disturbed.
+/// Returns the name and message of each required check that already fails before the update.
 ///
 /// # Errors
-/// The sentences of those that cannot be made: they would keep the node from ever being healthy, and to
-/// leave them out would be to update it without them.
+/// Returns the messages of required checks that cannot be run. Such a check would keep the node
+/// unhealthy forever, and skipping it would update the node unchecked.
 pub fn beforehand(findings: &[Finding]) -> Result<Vec<(&str, &str)>, Vec<&str>> {
     let (mut failing, mut unable) = (Vec::new(), Vec::new());
     for finding in findings.iter().filter(|finding| finding.required) {

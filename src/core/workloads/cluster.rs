@@ -1,5 +1,6 @@
-//! Who starts a workload after a reboot. A cluster manager may run it on another machine by then, and a
-//! second copy there destroys data: beside one, nothing is started on a guess.
+//! Decides which workloads lockkeeper may start after a reboot. A cluster manager may have moved a
+//! workload to another machine by then, and a second copy could destroy data. So if a cluster
+//! manager is present, lockkeeper starts only workloads that are known to belong to this machine.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,39 +13,38 @@ use super::{
 };
 use crate::glob::any_matches;
 
-/// What kind of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Also a socket, a timer, a path or a target.
+    /// A systemd service, socket, timer, path or target.
     Unit,
-    /// A file system.
+    /// A systemd mount unit.
     Mount,
-    /// A container.
     Container,
 }
 
 impl Kind {
-    /// Of a unit.
+    /// Classifies a systemd unit by the suffix of its name.
     #[must_use]
     pub fn of_unit(name: &str) -> Self {
         if name.rsplit('.').next() == Some("mount") { Self::Mount } else { Self::Unit }
     }
 }
 
-/// What is known of the cluster managers on this machine.
+/// The cluster managers that were detected on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Managers {
-    /// Those that may have anything run elsewhere.
-    pub of_all: Vec<String>,
-    /// Those that may have units run elsewhere.
-    pub of_units: Vec<String>,
-    /// Why it cannot be determined whether there are any.
+    /// Cluster managers that can move any workload, including containers, to another machine.
+    #[serde(rename = "of_all")] pub of_all: Vec<String>,
+    /// Cluster managers that can move systemd units, but not containers, to another machine.
+    #[serde(rename = "of_units")] pub of_units: Vec<String>,
+    /// The error message if detecting cluster managers failed.
     pub unknown: Option<String>,
 }
 
-/// Units of those that may have anything run elsewhere.
+/// Services of cluster managers that can move any workload to another machine.
 const OF_ALL: [&str; 2] = ["pacemaker.service", "corosync.service"];
-/// Units of those that may have units run elsewhere; `*` stands for any text.
+/// Services of cluster managers that can move only systemd units to another machine. `*` is a
+/// wildcard.
 const OF_UNITS: [&str; 8] = [
     "keepalived.service",
     "patroni.service",
@@ -55,31 +55,32 @@ const OF_UNITS: [&str; 8] = [
     "drbd.service",
     "drbd-reactor.service",
 ];
-/// What DRBD is called where only the kernel's part of it is at work.
+/// The name reported for DRBD if its kernel module is loaded but no DRBD service is in use.
 const DRBD: &str = "DRBD";
-/// Pacemaker gives each unit it runs settings of this name.
+/// Pacemaker adds a drop-in with this file name to each unit that it starts.
 const PACEMAKERS: &str = "/50-pacemaker.conf";
 
-/// One unit, as far as it matters here; words as systemd has them.
+/// The state of a cluster manager's service, in systemd's own terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// `pacemaker.service`
+    /// The unit name, such as `pacemaker.service`.
     pub name: String,
-    /// `loaded`, `not-found`, …
+    /// systemd's `LoadState`, such as `loaded` or `not-found`.
     pub load: String,
-    /// `active`, `inactive`, …
+    /// systemd's `ActiveState`, such as `active` or `inactive`.
     pub active: String,
-    /// `enabled`, `disabled`, …
+    /// systemd's `UnitFileState`, such as `enabled` or `disabled`.
     pub file: String,
 }
 
 impl Managers {
-    /// The names, also with `*`, of the units that tell.
+    /// Returns the names and glob patterns of the services that indicate a cluster manager.
     pub fn names() -> impl Iterator<Item = &'static str> {
         OF_ALL.into_iter().chain(OF_UNITS)
     }
 
-    /// Those of `found` that are at work, or that the next boot starts. `drbd`: the kernel has its module.
+    /// Detects cluster managers among `units`. A service counts if it is enabled, or in any state
+    /// other than inactive. `drbd_loaded` tells whether the DRBD kernel module is loaded.
     #[must_use]
     pub fn of(found: &[Found], drbd: bool) -> Self {
         let at_work = found.iter().filter(|unit| {
@@ -94,14 +95,15 @@ impl Managers {
         Self { of_all, of_units, unknown: None }
     }
 
-    /// It cannot be determined: as if there were one.
+    /// Represents a failed detection, which is treated as if a cluster manager were present.
     #[must_use]
     pub fn unknown(why: String) -> Self {
         Self { unknown: Some(why), ..Self::default() }
     }
 
-    /// Whose a workload is. `starter` is not known of what an earlier version has written down. `named`: an
-    /// admin lets it be started all the same.
+    /// Decides who owns a workload and whether lockkeeper may start it. `starter` is `None` in
+    /// records written by older versions. `start_anyway` is true if the workload is listed in
+    /// `workloads.start_anyway`.
     #[must_use]
     pub fn whose(&self, kind: Kind, starter: Option<Starter>, named: bool) -> Whose {
         let starter = starter.unwrap_or(Starter::Nobody);
@@ -110,7 +112,7 @@ impl Managers {
         match (kind, starter) {
             (_, Starter::Boot | Starter::Maker) => return Whose { owner, left: None },
             (Kind::Mount, _) => {
-                return left(owner, "the boot does not mount it, and lockkeeper mounts nothing");
+                return left(owner, "it is not mounted at boot, and lockkeeper does not mount file systems");
             }
             _ if named => return Whose { owner: Owner::Person, left: None },
             _ => {}
@@ -120,7 +122,7 @@ impl Managers {
         }
         if let Some(why) = &self.unknown {
             let why = format!(
-                "nothing pulls it in at boot, and whether a cluster manager is here cannot be determined: {why}"
+                "nothing pulls it in at boot, and lockkeeper cannot tell whether a cluster manager runs here: {why}"
             );
             return left(Owner::Orchestrator, &why);
         }
@@ -128,7 +130,7 @@ impl Managers {
         match self.of_all.iter().chain(of_units).next() {
             Some(manager) => {
                 let why =
-                    format!("nothing pulls it in at boot, and {manager} may have it run elsewhere");
+                    format!("nothing pulls it in at boot, and {manager} may move it to another machine");
                 left(Owner::Orchestrator, &why)
             }
             None => Whose { owner, left: None },
@@ -136,17 +138,17 @@ impl Managers {
     }
 }
 
-/// Whose a workload is, and what follows from that.
+/// A workload's owner, and whether lockkeeper is responsible for restoring the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Whose {
-    /// Whose.
     pub owner: Owner,
-    /// Why lockkeeper neither starts nor misses it; `None` when it does both.
+    /// Why lockkeeper neither starts the workload nor requires it to run. `None` if lockkeeper
+    /// restores it.
     pub left: Option<String>,
 }
 
 impl Whose {
-    /// Notes what is decided in what was recorded of a workload.
+    /// Stores the ownership decision in the fields of a recorded unit or container.
     fn note(self, starter: &mut Option<Starter>, left: &mut Option<String>) {
         if self.owner == Owner::Orchestrator && starter.is_none_or(|is| is == Starter::Nobody) {
             *starter = Some(Starter::Cluster);
@@ -156,7 +158,8 @@ impl Whose {
 }
 
 impl Record {
-    /// The record with who starts each workload after a reboot, by what tells what a boot pulls in.
+    /// Fills in who starts each recorded workload after a reboot, based on systemd's dependency
+    /// graph.
     #[must_use]
     pub fn with_starters(mut self, boot: &Boot) -> Self {
         let by = |comes| if comes == Comes::ByItself { Starter::Boot } else { Starter::Nobody };
@@ -164,7 +167,8 @@ impl Record {
             self.containers.iter().map(|own| by(boot.container(&self, own).0)).collect();
         for (container, by_others) in self.containers.iter_mut().zip(containers) {
             let starter = if container.anew { Starter::Maker } else { by_others };
-            // What is known of it by its labels comes first: its engine may start it, too.
+            // A starter derived from the container's labels takes precedence, even if the engine
+            // would also start the container.
             container.starter.get_or_insert(starter);
         }
         for recorded in &mut self.units {
@@ -193,8 +197,8 @@ impl Record {
         self
     }
 
-    /// The record, in which nothing is to be restored that is not lockkeeper's to start. `named`: what an
-    /// admin lets it start all the same (globs).
+    /// Sets `RestoreMode::No` on every workload that lockkeeper must not start. `start_anyway`
+    /// holds the glob patterns of workloads that the administrator exempts from this rule.
     #[must_use]
     pub fn spared(mut self, managers: &Managers, named: &[String]) -> Self {
         for unit in &mut self.units {
@@ -202,7 +206,7 @@ impl Record {
             let whose = managers.whose(Kind::of_unit(&unit.name), unit.starter, named);
             let needs = unit.mounts.as_ref().filter(|_| unit.starter != Some(Starter::Boot));
             let unmounted =
-                needs.map(|mount| format!("it needs {mount}, and lockkeeper mounts nothing"));
+                needs.map(|mount| format!("it needs {mount}, and lockkeeper does not mount file systems"));
             whose.note(&mut unit.starter, &mut unit.left);
             unit.left = unit.left.take().or(unmounted);
             if unit.left.is_some() {
@@ -223,12 +227,12 @@ impl Record {
     }
 }
 
-/// Pacemaker has started it.
 fn is_pacemakers(unit: &Unit) -> bool {
     unit.settings.iter().any(|file| file.ends_with(PACEMAKERS))
 }
 
-/// Not one with `noauto`, which at most a service that needs it pulls in.
+/// Returns whether a target pulls in the mount. A `noauto` mount is pulled in only by services that
+/// need it, if at all.
 fn is_mounted_at_boot(unit: &Unit) -> bool {
     unit.wanted_by.iter().any(|by| by.ends_with(".target"))
 }
@@ -270,7 +274,7 @@ mod tests {
         }
     }
 
-    /// docs/workloads.md has the same as tables.
+    /// These cases mirror the ownership tables in the manual.
     #[test]
     fn whose_a_workload_is_decides_whether_it_is_started_and_missed() {
         let none = Managers::default;
@@ -278,7 +282,8 @@ mod tests {
         let all = || managers("pacemaker.service");
         let roles = || managers("keepalived.service");
         let (boot, nobody) = (Some(Starter::Boot), Some(Starter::Nobody));
-        // (kind, who starts it, cluster managers, named by an admin, whose, lockkeeper starts and misses it)
+        // (kind, starter, cluster managers, listed in `start_anyway`, expected owner, lockkeeper
+        // restores it)
         for (kind, starter, managers, named, owner, ours) in [
             (Kind::Unit, boot, all(), false, Owner::Boot, true),
             (Kind::Unit, boot, unknown(), false, Owner::Boot, true),
@@ -304,7 +309,7 @@ mod tests {
             (Kind::Container, Some(Starter::Nomad), none(), false, Owner::Orchestrator, false),
             (Kind::Container, Some(Starter::ComposeRun), none(), false, Owner::Job, false),
             (Kind::Container, Some(Starter::Runner), none(), false, Owner::Job, false),
-            // Its unit makes another one, and is recorded itself.
+            // The container's unit creates a new container, and that unit is in the record too.
             (Kind::Container, Some(Starter::Maker), all(), false, Owner::Job, true),
             (Kind::Mount, boot, all(), false, Owner::Boot, true),
             (Kind::Mount, nobody, none(), false, Owner::Person, false),

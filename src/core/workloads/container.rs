@@ -1,4 +1,5 @@
-//! One container as its engine shows it.
+//! Engine-independent description of a Docker or Podman container. The `containers` crate fills it
+//! in from the engines' API.
 
 use std::{fmt, time::Duration};
 
@@ -7,90 +8,85 @@ use serde::{Deserialize, Serialize};
 
 use super::{owner::Starter, restore_policy::RestorePolicy, unit::FRESH};
 
-/// A container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Engine {
-    /// Docker Engine.
     Docker,
-    /// Podman of root.
     Podman,
 }
 
-/// A container's restart policy.
+/// A container's restart policy (`--restart`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
-    /// Never by itself.
+    /// The engine never restarts the container.
     No,
-    /// When it ended with a bad status.
+    /// The engine restarts the container if it exits with a non-zero status.
     OnFailure,
-    /// Unless somebody stopped it.
+    /// The engine restarts the container unless a user stopped it.
     UnlessStopped,
-    /// Always.
     Always,
 }
 
-/// One container as its engine shows it now.
+/// The current state of a container, as reported by its engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
-    /// Whose it is.
     pub engine: Engine,
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub id: String,
-    /// The image, as it was named.
+    /// The image reference that the container was created with.
     pub image: String,
-    /// When the engine starts it by itself.
     pub policy: Policy,
-    /// The unit that runs it.
+    /// The systemd unit that runs the container, if any.
     pub unit: Option<String>,
-    /// The engine removes it when it stops.
+    /// Whether the engine removes the container when it stops (`--rm`).
     pub removes_itself: bool,
-    /// `running`, `exited`, … as the engine says.
+    /// The engine's status string, such as `running` or `exited`.
     pub status: String,
-    /// Running, neither paused nor between two restarts.
+    /// Whether the container is running, and is neither paused nor waiting for a restart.
     pub running: bool,
-    /// It ended and the engine is about to start it again.
+    /// Whether the container has exited and the engine is about to restart it.
     pub restarting: bool,
-    /// What its health check says.
     pub health: Health,
-    /// So long after its start a failed check says nothing about its health.
+    /// How long after the container's start failed health checks are ignored
+    /// (`--health-start-period`).
     pub start_period: Duration,
-    /// So long after its start its engine may not know yet whether it is healthy.
+    /// The longest time after the container's start that the engine may need to determine its
+    /// health.
     pub starting_for: Duration,
-    /// What it ended with last.
+    /// The exit status of the container's last run.
     pub exit_code: i64,
-    /// Why its engine could not start it; empty when it could.
+    /// The engine's error message if the container could not be started, otherwise empty.
     pub error: String,
-    /// Times the engine has restarted it by itself.
+    /// How often the engine has restarted the container automatically.
     pub restarts: u32,
-    /// What it runs, word by word.
+    /// The container's program and arguments.
     pub command: Vec<String>,
-    /// When it was made.
     pub created: Option<Timestamp>,
-    /// When it was started last.
+    /// When the container was last started.
     pub started: Option<Timestamp>,
-    /// When it ended last.
+    /// When the container last exited.
     pub finished: Option<Timestamp>,
-    /// Who looks after it, where its labels or its network say so.
+    /// The orchestrator or job runner that manages the container, if its labels or network name
+    /// reveal one.
     pub starter: Option<Starter>,
-    /// What its labels say about restoring it.
+    /// The restore settings from the container's `lockkeeper.*` labels.
     pub restore_policy: RestorePolicy,
-    /// Its place in a project of Compose.
+    /// The Compose project and service that the container belongs to.
     pub compose: Option<Compose>,
-    /// Names or ids of containers whose namespaces it shares, or whose volumes it takes.
+    /// Names or ids of the containers whose namespaces or volumes this container uses.
     pub joins: Vec<String>,
-    /// The id of a container whose namespace it shares, and that is gone: it cannot be started again.
+    /// The id of a removed container whose namespace this container shares. If set, this container
+    /// cannot be started again.
     pub lacks: Option<String>,
-    /// Where it listens on the machine's own addresses: ports, or `any` where it shares the machine's network.
+    /// The host ports that the container publishes, or `any` if it uses the host network.
     pub ports: Vec<String>,
 }
 
 impl Container {
-    /// Its engine still waits for it to become healthy, `up` after its start. One that has ended badly
-    /// and was started again only just now is not taken for that: it may do so over and over.
+    /// Returns whether the engine is still waiting for the container to become healthy after
+    /// `uptime`. A container that was restarted automatically only recently does not count, because
+    /// it may be in a restart loop.
     #[must_use]
     pub fn still_starting(&self, up: Duration) -> bool {
         let again = self.restarts > 0 && up < FRESH.unsigned_abs();
@@ -103,16 +99,14 @@ impl Container {
     }
 }
 
-/// What a container's health check says.
+/// The status of a container's health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// There is none.
+    /// The container has no health check.
     Unchecked,
-    /// Not yet known.
+    /// The health check has not produced a result yet.
     Starting,
-    /// Good.
     Healthy,
-    /// Bad.
     Unhealthy,
 }
 
@@ -136,24 +130,24 @@ impl fmt::Display for Policy {
     }
 }
 
-/// Whether an engine starts a container at boot by itself. A shutdown ends most programs by a signal, which
-/// counts as a failure.
+/// Returns whether `engine` starts a container with this restart policy at boot. This includes
+/// `on-failure`, because a shutdown kills most programs with a signal, which counts as a failure.
 #[must_use]
 pub(crate) fn by_policy(engine: Engine, policy: Policy) -> bool {
     let starts = match policy {
         Policy::No => false,
         Policy::OnFailure | Policy::UnlessStopped | Policy::Always => true,
     };
-    // Podman has no daemon: what its boot unit did not start, nobody does.
+    // Podman has no daemon, so only `podman-restart.service` can start its containers at boot.
     engine == Engine::Docker && starts
 }
 
-/// Containers for tests.
+/// Container fixtures for tests.
 #[cfg(test)]
 pub(crate) mod testing {
     use super::{Container, Duration, Engine, Health, Policy, RestorePolicy};
 
-    /// A container of Docker that runs, with nothing special about it.
+    /// Returns a running Docker container with default settings.
     pub fn running(name: &str) -> Container {
         Container {
             engine: Engine::Docker,
@@ -186,44 +180,44 @@ pub(crate) mod testing {
     }
 }
 
-/// A container's place in a project of Compose, as its labels say it.
+/// A container's Compose project, service and dependencies, as read from its labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compose {
-    /// The project.
     pub project: String,
-    /// The service in it; several containers may be of one.
+    /// The name of the Compose service. Several containers can belong to one service.
     pub service: String,
-    /// The services that come before it.
+    /// The Compose services that must be started before this one.
     pub depends_on: Vec<Dependency>,
-    /// Its labels do not say which: Compose 1 and podman-compose.
+    /// Whether the `depends_on` label is absent, so that the dependencies are unknown. Compose 1
+    /// and podman-compose do not write this label.
     #[serde(default)]
     pub unlabelled: bool,
 }
 
-/// One service that comes before another.
+/// One `depends_on` entry of a Compose service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependency {
-    /// Its name.
     pub service: String,
-    /// How far it must have come.
+    /// The condition that the dependency must meet before the dependent service starts.
     pub until: Until,
 }
 
-/// How far a container must have come before another is started.
+/// The state that a container must reach before containers that depend on it are started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Until {
-    /// `service_completed_successfully`: it has done its work, so it was not running.
+    /// Compose's `service_completed_successfully`. Such a dependency had already exited when the
+    /// workload record was taken.
     Completed,
-    /// `service_started`
+    /// Compose's condition `service_started`.
     Started,
-    /// `service_healthy`
+    /// Compose's condition `service_healthy`.
     Healthy,
 }
 
 impl Compose {
-    /// Reads the label `com.docker.compose.depends_on`, where there is one:
-    /// `db:service_healthy:false,cache:…`.
+    /// Parses `depends_on`, the optional value of the label `com.docker.compose.depends_on`, such
+    /// as `db:service_healthy:false,cache:…`.
     #[must_use]
     pub fn new(project: &str, service: &str, depends_on: Option<&str>) -> Self {
         let unlabelled = depends_on.is_none();

@@ -1,68 +1,67 @@
-//! What people have stopped or removed since the boot, and what has done its work since then: none of it is
-//! missed, and none is started again.
+//! Determines from journal and container engine events why a workload is not running. A workload
+//! that a user stopped or removed since the boot, or that ran to completion, is neither reported as
+//! missing nor started again.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-/// One thing that systemd's journal, or a container engine, tells of a workload.
+/// An event in the life of a workload, from systemd's journal or a container engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Which: `web.service`, `container db (docker)`.
+    /// The workload's display name, such as `web.service` or `container db (docker)`.
     pub name: String,
-    /// When.
     pub at: Timestamp,
-    /// What happened to it.
     pub event: Event,
 }
 
-/// What happened to a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It was started.
     Started,
-    /// Somebody asked for it to be stopped, and it has stopped.
+    /// The workload was stopped on request.
     Stopped,
-    /// It has ended by itself, and well.
+    /// The workload exited successfully on its own.
     Done,
-    /// It has ended by itself, and badly.
+    /// The workload exited with an error on its own.
     Failed,
-    /// Somebody has removed it.
     Removed,
 }
 
-/// Why something does not run, if that is right.
+/// A legitimate reason for a workload not to be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Somebody has stopped it.
+    /// A user stopped the workload.
     Stopped,
-    /// Somebody has removed it.
+    /// A user removed the workload.
     Removed,
-    /// It has done its work.
+    /// The workload ran to completion.
     Done,
 }
 
 impl End {
-    /// For people, after the name.
+    /// Returns the phrase that follows the workload's name in a message.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
-            Self::Stopped => "was stopped by somebody since",
-            Self::Removed => "was removed by somebody since",
-            Self::Done => "has done its work",
+            Self::Stopped => "has since been stopped manually",
+            Self::Removed => "has since been removed manually",
+            Self::Done => "has finished successfully",
         }
     }
 }
 
-/// From when on it is people who stop things, and not packages or a shutdown: `restored` is when the boot had come
-/// so far, or what packages had stopped was started again. One from before the record is of another cycle, or by a
-/// clock that was wrong, and says nothing.
+/// Returns the time after which stops are attributed to users rather than to package scripts or a
+/// shutdown.
+///
+/// `restored` is when the boot reached `basic.target`, or when the workloads stopped by packages
+/// were restored. It is ignored unless it is later than `taken`, the time of the record, because it
+/// then comes from another cycle or from a wrong clock.
 #[must_use]
 pub fn since(taken: Timestamp, restored: Option<Timestamp>) -> Option<Timestamp> {
     restored.filter(|restored| *restored > taken)
 }
 
-/// How things that do not run came to their ends, by the last that is told of each after `since`.
+/// Returns why and when each workload stopped, based on its last event after `since`.
 #[must_use]
 pub fn ends(notes: &[Note], since: Timestamp) -> BTreeMap<String, (End, Timestamp)> {
     let mut ends = BTreeMap::new();
@@ -81,7 +80,7 @@ pub fn ends(notes: &[Note], since: Timestamp) -> BTreeMap<String, (End, Timestam
     ends
 }
 
-/// Names of what had failed already when `until` came, by the last that is told of each before.
+/// Returns the names of the workloads whose last event up to `until` was a failure.
 #[must_use]
 pub fn failed_before(notes: &[Note], until: Timestamp) -> Vec<String> {
     let last: BTreeMap<&str, Event> = notes
@@ -176,7 +175,7 @@ mod tests {
             (&down, None, Starter::Nobody, true),
             (&down, Some(End::Stopped), Starter::Boot, false),
             (&down, Some(End::Done), Starter::Nobody, false),
-            // What the boot starts is there to run.
+            // A unit that starts at boot is expected to keep running.
             (&down, Some(End::Done), Starter::Boot, true),
             (&needed, None, Starter::Nobody, false),
         ] {
@@ -197,7 +196,7 @@ mod tests {
             Record::of(String::new(), Timestamp::UNIX_EPOCH, &Units::new(), &[running("job")]);
         for (container, since, end, text) in [
             (&exited, 50, None, None),
-            // The shutdown has ended it.
+            // The container was stopped by the shutdown.
             (&exited, 150, None, Some("container job (docker) is exited (exit status 0)")),
             (&bad(1), 50, None, Some("container job (docker) is exited (exit status 1)")),
             (&bad(137), 50, Some(End::Stopped), None),
@@ -206,7 +205,7 @@ mod tests {
                 &refused,
                 50,
                 None,
-                Some("container job (docker) does not run: address already in use"),
+                Some("container job (docker) is not running: address already in use"),
             ),
         ] {
             let own = &record.containers[0];

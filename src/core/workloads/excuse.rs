@@ -1,10 +1,12 @@
-//! What somebody does not miss, though it ran before a reboot.
+//! Lets an administrator accept that a workload or check stays down after an update, so that it no
+//! longer makes the node unhealthy.
 
 use super::record::Record;
 
 impl Record {
-    /// The record without what is called `name`, by its own word: `web.service`, `container web (docker)`,
-    /// `check 10-disk.sh`, `alice: web.service`. It may fail from now on.
+    /// Removes the workload or check `name` from the record and allows it to fail from now on.
+    /// `name` is the full display name, such as `web.service`, `container web (docker)`, `check
+    /// 10-disk.sh` or `alice: web.service`.
     #[must_use]
     pub fn excusing(mut self, name: &str) -> Self {
         if let Some((user, own)) = name.split_once(": ")
@@ -24,7 +26,7 @@ impl Record {
     }
 }
 
-/// A name that fits nothing that is missing or failing.
+/// The error for a name that matches no missing workload and no failing check.
 #[derive(Debug, thiserror::Error)]
 #[error("\"{typed}\" is not missing here{}", alternatives(missing))]
 pub struct NotMissing {
@@ -34,16 +36,16 @@ pub struct NotMissing {
 
 fn alternatives(missing: &[String]) -> String {
     match missing {
-        [] => ", nor is anything else that has a name".to_owned(),
+        [] => ", and no other workload or check is missing or failing".to_owned(),
         all => format!("; missing or failing: {}", all.join(", ")),
     }
 }
 
-/// The names in `missing` that somebody means who has typed `typed`: the name itself, a service without its
-/// ending, or a container's own name.
+/// Returns the entries of `missing` that match the user input `typed`. Besides the full display
+/// name, it accepts a service name without `.service`, and the bare name of a container or check.
 ///
 /// # Errors
-/// When nothing is called so.
+/// Fails if no entry matches.
 pub fn meant<'a>(missing: &'a [String], typed: &str) -> Result<Vec<&'a str>, NotMissing> {
     let is_meant = |name: &&String| {
         let own = name.split_once(": ").map_or(name.as_str(), |(_, own)| own);
@@ -88,10 +90,10 @@ mod tests {
         let excused = record.excusing("web.service").excusing("container db (docker)");
         assert_eq!(nothing.missing(&excused), [""; 0]);
         assert_eq!(nothing.failing(&excused), [""; 0]);
-        assert_eq!(nothing.missing(&excused.users["alice"]).len(), 2, "hers are another matter");
+        assert_eq!(nothing.missing(&excused.users["alice"]).len(), 2, "alice's workloads are not affected");
         let excused = excused.excusing("alice: web.service");
         assert_eq!(nothing.missing(&excused.users["alice"]), ["container db (docker)"]);
-        assert_eq!(excused.clone().excusing("web.service"), excused, "once is enough");
+        assert_eq!(excused.clone().excusing("web.service"), excused, "excusing is idempotent");
     }
 
     #[test]
@@ -112,6 +114,6 @@ mod tests {
         assert_eq!(meant(&missing, "container web (docker)").unwrap().len(), 1);
         let refused = meant(&missing, "we").unwrap_err().to_string();
         assert!(refused.contains("missing or failing: web.service, container web"), "{refused}");
-        assert!(meant(&[], "web").unwrap_err().to_string().contains("nor is anything else"));
+        assert!(meant(&[], "web").unwrap_err().to_string().contains("no other workload or check"));
     }
 }

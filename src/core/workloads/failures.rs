@@ -1,4 +1,5 @@
-//! Units that fail after a disturbance and were none of what ran before it.
+//! Finds units that newly fail after an update, including units that are not in the workload
+//! record, and decides which of them to reset or start again.
 
 use super::{
     record::{Record, Unit},
@@ -7,7 +8,8 @@ use super::{
 };
 
 impl Observed {
-    /// Whether a file that makes a recorded unit has appeared since systemd read its files.
+    /// Returns whether systemd needs a `daemon-reload`, because the file of a recorded unit exists
+    /// but systemd has not found it.
     #[must_use]
     pub fn lacks_a_reload(&self, record: &Record) -> bool {
         record.units.iter().any(|own| {
@@ -16,7 +18,8 @@ impl Observed {
         })
     }
 
-    /// Of those that fail now and did not before, what the boot pulls in: it may have been too early.
+    /// Returns the newly failed units that are pulled in at boot. They may merely have been started
+    /// too early.
     pub fn failed_at_boot<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = String> + 'a {
         let pulled = |unit: &&Unit| {
             unit.active == "failed"
@@ -27,7 +30,8 @@ impl Observed {
         self.new_failures(record).filter(pulled).map(|unit| unit.name.clone())
     }
 
-    /// Recorded units that have failed, and that are missed whether their state is `failed` or `inactive`.
+    /// Returns the failed recorded units that can be reset safely, because they count as missing
+    /// whether their state is `failed` or `inactive`.
     #[must_use]
     pub fn to_reset_before_rollback(&self, record: &Record) -> Vec<String> {
         let recorded = record.units.iter().filter(|unit| unit.restore != Restore::No);
@@ -37,8 +41,10 @@ impl Observed {
         always_on.map(|unit| unit.name.clone()).collect()
     }
 
-    /// The newly failed units that restoring does not start: the services that any client could start through a
-    /// socket or the bus, each after its sockets; and the others, such as jobs, which may be unsafe to run again.
+    /// Returns the newly failed units that the restore step does not start, in two lists. The first
+    /// has the socket- or D-Bus-activated services, which any client could start, each preceded by
+    /// its sockets. The second has the remaining units, such as oneshot jobs, which may be unsafe
+    /// to run again.
     #[must_use]
     pub fn to_reset_after_rollback(&self, record: &Record) -> (Vec<String>, Vec<String>) {
         let restored: Vec<String> = self.failed_at_boot(record).collect();
@@ -53,7 +59,8 @@ impl Observed {
                 unit.triggered_by.iter().filter(|by| by.rsplit('.').next() == Some("socket"));
             let sockets: Vec<&String> = sockets.filter(is_recorded).collect();
             if is_daemon(unit) && !(sockets.is_empty() && unit.bus_name.is_empty()) {
-                // A start limit fails the socket too, and systemd refuses to start it once its service runs.
+                // Hitting the start limit also fails the socket. List the socket first, because
+                // systemd refuses to start a socket whose service is already running.
                 on_demand.extend(sockets.into_iter().chain([&unit.name]).cloned());
             } else {
                 others.push(unit.name.clone());
@@ -62,7 +69,7 @@ impl Observed {
         (on_demand, others)
     }
 
-    /// Units that fail now and did not before.
+    /// Returns the units that are failing now but were not failing before the update.
     pub fn new_failures<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Unit> + 'a {
         let known = |u: &Unit| {
             record.failing.contains(&u.name)
@@ -76,12 +83,13 @@ impl Observed {
     }
 }
 
-/// An instance may serve a single connection, and cannot start without it.
+/// Returns whether `unit` is a long-running service. Template instances are excluded, because an
+/// instance may serve a single connection and cannot start without it.
 fn is_daemon(unit: &Unit) -> bool {
     unit.load == "loaded" && unit.service_type != "oneshot" && !unit.name.contains('@')
 }
 
-/// A job that a timer starts: it gets its next chance.
+/// Returns whether `unit` is a oneshot job started by a timer, which will run it again anyway.
 fn is_timed_job(unit: &Unit) -> bool {
     unit.service_type == "oneshot"
         && unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
@@ -124,7 +132,7 @@ mod tests {
             now.failing(&record),
             [
                 "web.service is failed (exit-code)",
-                "loop.service waits to be restarted (signal, restarted 2 times by now)",
+                "loop.service waits to be restarted (signal, restarted 2 times so far)",
                 "new.service is failed (exit-code)",
             ]
         );

@@ -1,27 +1,28 @@
-//! What was running, what runs now, and whether that is good enough to let the next node go.
+//! Results of probes and health checks, as the executor reports them to the agent. The cycle uses
+//! them to decide whether to proceed, and when to release the lock slot to the next node.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Evidence from a probe. *Unknown* never counts as a go.
+/// The yes, no or unknown result of a probe. `Unknown` is never treated as permission to proceed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "answer")]
 pub enum Evidence {
-    /// The probe found what it looks for.
+    /// The probe detected the condition that it tests for.
     Yes {
-        /// What it found, one sentence each, never empty.
+        /// One sentence for each finding of the probe. Never empty.
         reasons: Vec<String>,
     },
-    /// The probe looked and found nothing.
+    /// The probe ran and did not detect the condition.
     No,
-    /// The probe could not look.
+    /// The probe could not be run.
     Unknown {
-        /// Why not.
         why: String,
     },
 }
 
-/// What several probes say together: one good reason is enough; without one, all must have been able to look.
+/// Combines the results of several probes. Any `Yes` wins. Otherwise the result is `No` only if no
+/// probe returned `Unknown`.
 #[must_use]
 pub fn combine(answers: impl IntoIterator<Item = Evidence>) -> Evidence {
     let (mut found, mut unknown) = (Vec::new(), None);
@@ -39,41 +40,45 @@ pub fn combine(answers: impl IntoIterator<Item = Evidence>) -> Evidence {
     }
 }
 
-/// One look at the node's health.
+/// The result of one health poll of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HealthReport {
-    /// What is wrong now, one sentence each (`web.service is failed: exit-code`).
+    /// One message for each current problem, such as `web.service is failed (exit-code)`.
     pub failing: Vec<String>,
-    /// The names of what these sentences are about, where they have one (`web.service`).
+    /// The names of the workloads and checks that have a problem, such as `web.service`. Some
+    /// problems have no name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// What ties it to the update: a sentence each.
+    /// One message for each package of the update that may have caused the failures.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ties: Vec<String>,
-    /// What has not failed and is not there yet: systemd or a container engine still waits for it.
+    #[serde(rename = "ties")] pub ties: Vec<String>,
+    /// Workloads that systemd or a container engine is still starting. They are neither ready nor
+    /// failed.
     #[serde(default)]
     pub awaited: Vec<Awaited>,
 }
 
-/// Something that systemd or a container engine still waits for. Nothing of ours interrupts it.
+/// A workload that systemd or a container engine is still starting. lockkeeper does not interrupt
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Awaited {
-    /// `db.service is activating (start)`
+    /// A description of the workload's state, such as `db.service is activating (start)`.
     pub text: String,
-    /// Since when, if that is known.
+    /// When the workload began to start, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// The node is not healthy without it.
-    pub missed: bool,
+    /// Whether the node counts as unhealthy until this workload is up.
+    #[serde(rename = "missed")] pub missed: bool,
 }
 
 impl HealthReport {
-    /// The system's units among `missing`. Names of containers, checks and users' units contain a space.
+    /// Returns the system units in `missing`. They are recognised by having no space in their name,
+    /// unlike containers, checks and users' units.
     pub fn missing_units(&self) -> impl Iterator<Item = &String> {
         self.missing.iter().filter(|name| !name.contains(' '))
     }
 
-    /// Nothing is wrong, and nothing is missing any more.
+    /// Returns whether nothing is failing and no required workload is still starting.
     #[must_use]
     pub fn healthy(&self) -> bool {
         self.failing.is_empty() && !self.awaited.iter().any(|awaited| awaited.missed)

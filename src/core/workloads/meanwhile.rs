@@ -1,5 +1,6 @@
-//! What has stopped running since the record was taken: packages are installed in the meantime, which takes
-//! minutes. What they have stopped comes back; what people have stopped stays so.
+//! Updates the workload record after packages have been installed, which can take minutes.
+//! Workloads that package scripts stopped in that time are restored later, while workloads that
+//! users stopped stay down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,24 +16,24 @@ use super::{
     workload_state::Containers,
 };
 
-/// What is seen of what was recorded and does not run any more.
+/// The state, after package installation, of the recorded workloads that are no longer running.
 #[derive(Clone, Debug, Default)]
 pub struct Meanwhile {
-    /// Those units, and all that they need.
+    /// The recorded units that are no longer running, and their dependencies.
     pub units: Units,
-    /// Those containers, as far as they are still there.
+    /// The recorded containers that are no longer running but still exist.
     pub containers: Containers,
-    /// The engines that were asked for them.
+    /// The container engines that were queried successfully.
     pub asked: BTreeSet<Engine>,
-    /// Since when each engine that has a service is at work.
+    /// When the service of each container engine was started. Engines without a service are absent.
     pub engines: BTreeMap<Engine, Timestamp>,
-    /// When packages were changed last; not known where that cannot be determined.
+    /// When the package database was last modified, or `None` if that cannot be determined.
     pub installed: Option<Timestamp>,
 }
 
 impl Record {
-    /// The record without what people have stopped since it was taken, or what has ended by itself. Where it
-    /// cannot be told who did, it stays in.
+    /// Removes from the record the workloads that users stopped, or that exited on their own, since
+    /// the record was taken. A workload stays in the record if it is unclear who stopped it.
     #[must_use]
     pub fn without_stopped(mut self, now: &Self, seen: &Meanwhile, boot: &Boot) -> Self {
         let taken = self.taken;
@@ -61,14 +62,14 @@ impl Record {
         Self { settled: true, ..self }
     }
 
-    /// What runs now, without the containers that somebody had stopped before `taken`, and that their engine
-    /// has started when it was restarted itself.
+    /// Removes the containers that were stopped in the record `before` and run now only because
+    /// their engine was restarted. `self` is the record of the currently running workloads.
     #[must_use]
     pub fn without_restarted(mut self, before: &Self, seen: &Meanwhile) -> Self {
         self.containers.retain(|own| {
             let stopped = |was: &Stopped| (was.engine, &was.name) == (own.engine, &own.name);
             let anew = seen.engines.get(&own.engine).filter(|at| **at > before.taken);
-            // Docker is not active before it has started them.
+            // Docker's service becomes active only after Docker has started its containers.
             let by_engine = anew.zip(own.started).is_some_and(|(engine, own)| own <= *engine);
             !(by_engine && before.stopped.iter().any(stopped))
         });
@@ -77,18 +78,21 @@ impl Record {
 }
 
 impl Meanwhile {
-    /// Somebody has stopped it, or it has ended by itself: and the boot does not start it either.
+    /// Returns whether a unit should stay down: a user stopped it or it exited on its own, and it
+    /// is not started at boot.
     fn unit_is_left(&self, was: &RecordedUnit, boot: &Boot, taken: Timestamp) -> bool {
         let Some(now) = self.units.get(&was.name) else { return false };
         if now.load != "loaded" || now.active != "inactive" || boot.starts(now) {
             return false;
         }
-        // Packages disable nothing that they go on having.
+        // Packages do not disable units that they still ship, so a user must have disabled this
+        // unit.
         let disabled = was.starter == Some(Starter::Boot);
         disabled || !self.is_by_packages(now, taken, &mut BTreeSet::new())
     }
 
-    /// Its package, or that of something it needs, may have stopped it.
+    /// Returns whether the unit may have been stopped by its own package, or by the package of one
+    /// of its dependencies.
     fn is_by_packages<'a>(
         &'a self,
         unit: &'a Unit,
@@ -106,24 +110,26 @@ impl Meanwhile {
             || needed.into_iter().any(|other| self.is_by_packages(other, taken, known))
     }
 
-    /// Somebody has stopped or removed it, or it has done its work: while its engine was at work.
+    /// Returns whether a container should stay down: a user stopped or removed it, or it ran to
+    /// completion, while its engine was running.
     fn container_is_left(&self, was: &RecordedContainer, taken: Timestamp) -> bool {
         if !self.asked.contains(&was.engine) {
             return false;
         }
         let Some(now) = self.containers.get(&(was.engine, was.name.clone())) else {
-            // Engines remove nothing by themselves.
+            // Engines remove only `--rm` containers automatically, so a user removed any other.
             return !was.removes_itself;
         };
         let begun = self.engines.get(&was.engine).copied().unwrap_or(taken).max(taken);
         let ended = now.finished.is_some_and(|at| at > begun);
-        // By itself with success, or by a signal.
+        // The container exited successfully or was stopped by a signal.
         let asked = now.exit_code == 0 || now.exit_code > 128;
         ended && asked && !now.restarting && now.status != "paused"
     }
 }
 
-/// Whether a package has brought a unit's file, and may stop the unit: others do not know of it.
+/// Returns whether a unit file is in a directory that packages install to. Only the package that
+/// ships a unit knows about it and may stop it.
 fn is_of_a_package(file: &str) -> bool {
     let file = Path::new(file);
     let below = |folder| file.starts_with(folder);
@@ -153,7 +159,7 @@ mod tests {
         all.iter().map(|unit| (unit.name.clone(), (*unit).clone())).collect()
     }
 
-    /// The record is taken at 100; packages are installed until 200.
+    /// The record is taken at second 100, and packages are installed until second 200.
     #[test]
     fn a_unit_that_people_have_stopped_stays_so_and_one_that_packages_have_stopped_comes_back() {
         let stopped = |file: &str, second: i64| Unit {
@@ -168,19 +174,19 @@ mod tests {
         let failed = Unit { active: "failed".to_owned(), ..stopped(ADMINS, 150) };
         let with_docker = Unit { needs: words(&["docker.service"]), ..stopped(ADMINS, 150) };
         let docker = |second| Unit { since: at(second), ..service("docker.service") };
-        // (now, what it needs, enabled before, it comes back)
+        // (current unit, its dependency, was enabled before, is restored)
         for (now, needed, was_enabled, back) in [
             (stopped(ADMINS, 150), docker(1), false, false),
             (stopped(PACKAGES, 150), docker(1), false, true),
-            // Before the first package, and after the last one, only people are at work.
+            // A stop before or after the package installation can only come from a user.
             (stopped(PACKAGES, 250), docker(1), false, false),
             (with_docker.clone(), docker(1), false, false),
             (with_docker.clone(), docker(149), false, true),
             (failed, docker(1), false, true),
             (enabled(stopped(ADMINS, 150)), docker(1), true, true),
-            // Disabled since.
+            // The unit was disabled after the record was taken.
             (stopped(PACKAGES, 150), docker(1), true, false),
-            // What has become of its file is for others to judge.
+            // A unit whose file is gone stays in the record. The health check deals with it later.
             (Unit { load: "not-found".to_owned(), ..stopped(ADMINS, 150) }, docker(1), true, true),
         ] {
             let by = if was_enabled { words(&["multi-user.target"]) } else { Vec::new() };
@@ -215,11 +221,11 @@ mod tests {
             exit_code: code,
             ..before.clone()
         };
-        // (now, since when its engine is at work, it comes back)
+        // (current container, start time of its engine, is restored)
         for (now, engine, back) in [
             (Some(ended(150, 137)), 1, false),
             (Some(ended(150, 0)), 1, false),
-            // It has crashed: perhaps because of what was installed.
+            // The container crashed, possibly because of the installed packages.
             (Some(ended(150, 1)), 1, true),
             (Some(ended(150, 137)), 160, true),
             (Some(ended(170, 137)), 160, false),
@@ -239,10 +245,11 @@ mod tests {
             };
             let silent = Meanwhile { asked: BTreeSet::new(), ..seen.clone() };
             let unknown = record.clone().without_stopped(&nothing, &silent, &Boot::default());
-            assert_eq!(unknown.containers.len(), 1, "its engine does not answer");
+            assert_eq!(unknown.containers.len(), 1, "the container stays in the record if its engine does not respond");
             let left = record.without_stopped(&nothing, &seen, &Boot::default());
             assert_eq!(!left.containers.is_empty(), back, "{now:?} {engine}");
-            // Its engine may start it all the same: that is to be seen.
+            // The container is recorded as stopped, to detect later whether its engine starts it
+            // anyway.
             assert_eq!(left.stopped.len(), usize::from(!back && now.is_some()), "{now:?} {engine}");
         }
     }

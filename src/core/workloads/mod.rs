@@ -1,4 +1,6 @@
-//! Units and containers: what ran before a reboot, whose it is, and whether it is back.
+//! Workloads are systemd units and containers. This module decides which of them to record before
+//! an update, who is responsible for starting them after a reboot, and whether they have come back.
+//! The executor gathers the facts and acts on the results.
 
 pub mod address;
 pub(crate) mod awaited;

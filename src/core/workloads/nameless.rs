@@ -1,5 +1,6 @@
-//! Containers that nobody has named: whatever makes one at each boot makes another one, and the old one stays.
-//! Started again as well, there would be one more with each update.
+//! Handles containers with engine-generated names. A unit or script that runs such a container
+//! creates a new one at each boot, and the old one remains. Starting the old one as well would add
+//! one more copy with each update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +10,9 @@ use super::{
     wrapped::{Named, is_made_up},
 };
 
-/// Those of the record that do not run, and in whose place others run that were made since: by the same
-/// image and command, and not named either. With the name of each successor.
+/// Maps each stopped unnamed container in the record to the name of its replacement. A replacement
+/// is a running unnamed container with the same image and command that was created after the record
+/// was taken.
 #[must_use]
 pub fn followed(
     record: &Record,
@@ -35,7 +37,7 @@ pub fn followed(
     found
 }
 
-/// Nobody has named it, and it does not run.
+/// Returns whether the recorded container has an engine-generated name and is not running.
 #[must_use]
 pub fn is_down(own: &RecordedContainer, seen: &Containers) -> bool {
     let now = seen.get(&(own.engine, own.name.clone()));
@@ -58,7 +60,7 @@ mod tests {
         Timestamp::from_second(second).ok()
     }
 
-    /// A queue worker, made and started then.
+    /// Returns a queue worker container that was created and started at `second`.
     fn worker(name: &str, second: i64) -> Container {
         Container {
             id: format!("{name}-id"),
@@ -75,7 +77,8 @@ mod tests {
         Record::of(String::new(), at(100).unwrap(), &units, containers)
     }
 
-    /// What is started again after a boot that left `old` behind and made `new`.
+    /// Returns the containers that lockkeeper would start after a boot that left `old` stopped and
+    /// created `new`.
     fn started(record: &Record, old: &[Container], new: &[Container]) -> Vec<String> {
         let old = old.iter().map(|container| {
             let stopped =

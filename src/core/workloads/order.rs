@@ -1,4 +1,5 @@
-//! In which order containers are started: what each of them needs first.
+//! Computes the dependencies between recorded containers, from Compose labels and shared
+//! namespaces. They determine the order in which containers are started or recreated.
 
 use std::collections::BTreeSet;
 
@@ -7,27 +8,27 @@ use super::{
     record::RecordedContainer,
 };
 
-/// One container that another needs.
+/// A dependency of one container on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need {
-    /// Its place in the record.
+    /// The index of the required container in the workload record.
     pub on: usize,
-    /// How far it must have come.
+    /// The state that the required container must reach first.
     pub until: Until,
 }
 
-/// What each container of a record needs, and sentences for what could not be kept.
+/// The dependency graph of the recorded containers, with warnings about dependencies that cannot be
+/// honoured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// By place in the record.
+    /// The dependencies of each container, indexed like the containers in the workload record.
     pub needs: Vec<Vec<Need>>,
-    /// One sentence each.
     pub doubts: Vec<String>,
 }
 
 impl Order {
-    /// What the containers' labels, and the namespaces they share, say. Where needs go round in a
-    /// circle they are left out: then the order of before is all there is.
+    /// Builds the dependency graph from the containers' labels and shared namespaces. Circular
+    /// dependencies are dropped, so the affected containers start in their previous order.
     #[must_use]
     pub fn of(containers: &[RecordedContainer]) -> Self {
         let mut order = Self { needs: Vec::new(), doubts: Vec::new() };
@@ -36,10 +37,10 @@ impl Order {
             needs.extend(before(containers, at));
             for dependency in container.compose.iter().flat_map(|compose| &compose.depends_on) {
                 let found = of_service(containers, container, dependency);
-                // What has done its work was not running, and is not recorded.
+                // A dependency that ran to completion was not running, so it is not in the record.
                 if found.is_empty() && dependency.until != Until::Completed {
                     order.doubts.push(format!(
-                        "{container} depends on {}, which did not run: it is not waited for",
+                        "{container} depends on {}, which was not running before: ignoring this dependency",
                         dependency.service
                     ));
                 }
@@ -51,7 +52,8 @@ impl Order {
         order
     }
 
-    /// These places, and those of everything they need, in the order of before.
+    /// Returns `indices` plus the indices of all their transitive dependencies, in the previous
+    /// start order.
     #[must_use]
     pub fn with_needs(&self, places: &[usize]) -> Vec<usize> {
         let (mut all, mut due) = (BTreeSet::new(), places.to_vec());
@@ -78,7 +80,7 @@ impl Order {
         }
         let names: Vec<String> = left.iter().map(|at| containers[*at].to_string()).collect();
         self.doubts.push(format!(
-            "{}: they need each other, so they are started in the order of before",
+            "{}: circular dependency, so these are started in their previous order",
             names.join(", ")
         ));
         for at in &left {
@@ -87,7 +89,7 @@ impl Order {
     }
 }
 
-/// The containers whose network or other namespaces it shares, or whose volumes it takes.
+/// Returns dependencies on the containers whose namespaces or volumes `container` uses.
 fn joined(containers: &[RecordedContainer], of: &RecordedContainer) -> Vec<Need> {
     let found = |wanted: &String| {
         containers.iter().position(|other| {
@@ -98,8 +100,9 @@ fn joined(containers: &[RecordedContainer], of: &RecordedContainer) -> Vec<Need>
     of.joins.iter().filter_map(found).map(|on| Need { on, until: Until::Started }).collect()
 }
 
-/// The one of its project that was started before it, where no label of the project says anything of
-/// an order. One label is enough: then who has none needs nothing.
+/// Returns a dependency on the previously started container of the same Compose project, if no
+/// container of the project has a `depends_on` label. If any has one, containers without the label
+/// have no dependencies.
 fn before(containers: &[RecordedContainer], at: usize) -> Option<Need> {
     let of = &containers[at];
     let own = of.compose.as_ref()?;
@@ -226,7 +229,7 @@ mod tests {
             compose: Some(Compose::new("shop", service, None)),
             ..container(service, "")
         };
-        // Started in the wrong order before: that must not be kept against what the label says.
+        // The previous start order contradicts the label, and the label must win.
         let all = [container("web", "db:service_started:false"), unlabelled("db"), unlabelled("x")];
         let order = Order::of(&all);
         assert_eq!(order.needs, [vec![Need { on: 1, until: Until::Started }], vec![], vec![]]);
@@ -255,9 +258,9 @@ mod tests {
         assert_eq!(
             order.doubts,
             [
-                "container shop-d-1 (docker) depends on x, which did not run: it is not waited for",
+                "container shop-d-1 (docker) depends on x, which was not running before: ignoring this dependency",
                 "container shop-a-1 (docker), container shop-b-1 (docker), container shop-c-1 (docker): \
-                 they need each other, so they are started in the order of before",
+                    circular dependency, so these are started in their previous order",
             ]
         );
     }

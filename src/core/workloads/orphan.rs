@@ -1,13 +1,16 @@
-//! Containers that no boot brings back: each shares the network, or something else, of one that was replaced
-//! since. They run for as long as they are not stopped, and their engine cannot start them again.
+//! Handles orphaned containers, which share a namespace with a container that has since been
+//! replaced. An orphan keeps running until it is stopped, but its engine cannot start it again, so
+//! it does not survive any reboot.
 
 use super::{record::Record, restore_policy::Restore};
 
-/// As long as the id of a container; an engine remembers one even where it was told a name.
+/// The length of a full container id. Engines store the id of a shared namespace's owner, even if
+/// the user gave a name.
 const ID: usize = 64;
 
 impl Record {
-    /// The record, in which no update is blamed for these: they are started, and need not be back.
+    /// Downgrades orphaned containers to best-effort, so that lockkeeper tries to start them but
+    /// does not blame the update if that fails.
     #[must_use]
     pub fn lenient_to_orphans(mut self) -> Self {
         let ids: Vec<String> = self.containers.iter().map(|own| own.id.clone()).collect();
@@ -20,8 +23,8 @@ impl Record {
     }
 }
 
-/// The containers that somebody shares a namespace with, and that are not among `ids`. Namespaces go by id, volumes
-/// and links by name.
+/// Returns the container ids in `joins` that are not in `ids`. Only shared namespaces are
+/// referenced by id. Volumes and links are referenced by name and are skipped.
 pub fn strangers<'a>(joins: &'a [String], ids: &'a [String]) -> impl Iterator<Item = &'a String> {
     let is_id = |text: &&String| text.len() == ID && text.bytes().all(|b| b.is_ascii_hexdigit());
     joins.iter().filter(is_id).filter(|id| !ids.contains(id))

@@ -1,5 +1,5 @@
-//! What becomes of each workload in a reboot, said beforehand: by what the record would say of it, and what
-//! pulls it in at boot.
+//! Predicts what a reboot would do to each running workload, from the workload record and systemd's
+//! dependency graph. `rebootctl workloads` and `rebootctl doctor` show the result.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,49 +11,53 @@ use super::{
     risk,
 };
 
-/// What is to be expected.
+/// A prediction of what a reboot would do to the workloads on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outlook {
-    /// Everything that runs, each with what becomes of it.
+    /// One row for each running workload.
     pub workloads: Vec<Row>,
-    /// What fails already: nobody is blamed for it later.
+    /// Units that are already failing, and therefore will not count against an update.
     pub failing: Vec<String>,
-    /// What keeps the record from being taken, so that no update begins.
+    /// Problems that prevent taking the workload record, and therefore block updates.
     pub blocking: Vec<String>,
-    /// Wishes that could not be understood, or not be read.
-    pub doubts: Vec<String>,
-    /// What else any reboot would lose or trip over, and what an update goes on without.
+    /// Warnings about restore settings that are invalid or unreadable.
+    #[serde(rename = "doubts")] pub doubts: Vec<String>,
+    /// Other problems that any reboot could cause, and the users or engines that an update would
+    /// skip.
     #[serde(default)]
     pub risks: Vec<String>,
-    /// Checks of the admin's that fail already, and are held against no update.
+    /// The administrator's health checks that are already failing, and therefore will not count
+    /// against an update.
     #[serde(default)]
     pub checks: Vec<String>,
 }
 
-/// One workload.
+/// The reboot prediction for one workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Whose, where it is a user's.
+    /// The user who runs the workload, or `None` for a system workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// `web.service`, `container db (docker)`
+    /// The workload's display name, such as `web.service` or `container db (docker)`.
     pub name: String,
-    /// Whose it is: who sees to it that it runs after a reboot.
+    /// The party that is responsible for running the workload after a reboot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Owner>,
-    /// Whether it comes back.
-    pub comes: Comes,
-    /// Why, or by what: also what tells whose it is.
+    /// Whether and how the workload comes back after a reboot.
+    #[serde(rename = "comes")] pub comes: Comes,
+    /// The reason for the prediction, such as the unit that pulls the workload in. It also explains
+    /// the owner.
     pub why: String,
-    /// Nobody brings it back, and nobody has asked for that.
+    /// Whether the workload would stay down after a reboot although nobody configured that.
     #[serde(default)]
     pub at_risk: bool,
-    /// Whether the node fails without it.
+    /// Whether the workload must come back for the node to be healthy.
     pub restore: Restore,
 }
 
 impl Outlook {
-    /// What is to be expected of what `record` says.
+    /// Predicts the effect of a reboot on the workloads in `record`, and on transient units, guest
+    /// machines and manual mounts.
     #[must_use]
     pub fn of(record: &Record, boot: &Boot) -> Self {
         let units = record.units.iter().map(|unit| {
@@ -64,7 +68,7 @@ impl Outlook {
             let foreseen = Foreseen { starter: own.starter, left: own.left.is_some() };
             let mut row = foreseen.row(own.to_string(), boot.container(record, own), own.restore);
             if own.unhealthy {
-                row.why.push_str("; unhealthy already");
+                row.why.push_str("; already unhealthy");
             }
             row
         });
@@ -73,14 +77,14 @@ impl Outlook {
             foreseen.row(name, (Comes::Lost, why), Restore::No)
         };
         let transient = boot.transient(record).map(|unit| {
-            let why = "made by systemd-run, without a file".to_owned();
+            let why = "transient unit created by systemd-run".to_owned();
             lost(unit.name.clone(), Starter::Done, why)
         });
         let machines = boot.machines.iter().map(|Machine { name, why }| {
             lost(format!("machine {name}"), Starter::Nobody, (*why).to_owned())
         });
         let mounts = risk::mounted_by_hand(boot).map(|(place, kind)| {
-            let why = format!("mounted by hand ({kind}), and no unit or fstab(5) has it");
+            let why = format!("mounted by hand ({kind}), without a mount unit or an entry in /etc/fstab");
             lost(format!("mount {place}"), Starter::Nobody, why)
         });
         Self {
@@ -98,7 +102,7 @@ impl Outlook {
         }
     }
 
-    /// Sentences for everything that any reboot would lose, or trip over.
+    /// Returns a message for each workload that any reboot would lose, and for each other risk.
     pub fn at_risk(&self) -> impl Iterator<Item = String> {
         let rows = self.workloads.iter().filter(|row| row.at_risk).map(|row| {
             let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
@@ -108,10 +112,10 @@ impl Outlook {
     }
 }
 
-/// What is known of a workload beside whether it comes back.
+/// The ownership facts about a workload that are needed to build its [`OutlookRow`].
 struct Foreseen {
     starter: Option<Starter>,
-    /// It is not lockkeeper's to start.
+    /// Whether lockkeeper must not start the workload.
     left: bool,
 }
 
@@ -119,7 +123,8 @@ impl Foreseen {
     fn row(&self, name: String, (comes, why): (Comes, String), restore: Restore) -> Row {
         let starter = self.starter.unwrap_or(Starter::Nobody);
         let owner = starter.owner();
-        // Others see to theirs, and a job is done when it is done.
+        // Workloads of orchestrators and job runners are not at risk: orchestrators restart theirs,
+        // and a finished job need not come back.
         let unseen = self.left && (owner == Owner::Person || starter == Starter::Done);
         let at_risk = comes == Comes::Lost || unseen;
         Row { user: None, name, owner: Some(owner), comes, why, at_risk, restore }

@@ -1,24 +1,24 @@
-//! Whose a workload is: who sees to it that it runs after a reboot. What belongs to others is neither started
-//! nor missed.
+//! Classifies workloads by who is responsible for running them after a reboot. lockkeeper neither
+//! starts nor requires workloads that belong to an orchestrator or are one-off jobs.
 
 use serde::{Deserialize, Serialize};
 
-/// Whose a workload is.
+/// The party that is responsible for running a workload after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Owner {
-    /// The boot starts it; lockkeeper only if that failed.
+    /// The workload starts at boot. lockkeeper starts it only if that fails.
     Boot,
-    /// An orchestrator, or a cluster manager, has it run where it likes.
+    /// An orchestrator or cluster manager decides on which machine the workload runs.
     Orchestrator,
-    /// It is done once.
+    /// The workload is a one-off job that must not be repeated.
     Job,
-    /// Somebody has started it by hand.
+    /// A user started the workload by hand.
     Person,
 }
 
 impl Owner {
-    /// For people, and its word in documents.
+    /// Returns the owner's name as used in command output and JSON.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -30,38 +30,36 @@ impl Owner {
     }
 }
 
-/// Who starts a workload after a reboot, if lockkeeper does not.
+/// The mechanism, other than lockkeeper, that starts a workload after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Starter {
-    /// The boot: by its unit, or its engine's restart policy.
+    /// systemd or the container's restart policy starts the workload at boot.
     Boot,
-    /// Pacemaker, on whichever machine it chooses.
+    /// Pacemaker starts the workload on a machine of its choice.
     Pacemaker,
-    /// A cluster manager that is here may: it was started by hand, or by that one.
+    /// A cluster manager on this machine may own the workload, which was started either by that
+    /// manager or by hand.
     Cluster,
-    /// Docker Swarm.
     Swarm,
-    /// Kubernetes.
     Kubernetes,
-    /// Amazon's ECS.
+    /// Amazon Elastic Container Service.
     Ecs,
-    /// Nomad.
     Nomad,
-    /// Nobody: it was begun by `compose run`.
+    /// A one-off container from `docker compose run`, which nothing starts again.
     ComposeRun,
-    /// Nobody but the runner of a CI, with the next job.
+    /// A container of a CI job. Only the CI runner starts another, for its next job.
     Runner,
-    /// Nobody: a unit whose command has ended, and may not be one to repeat.
-    Done,
-    /// The unit that makes another one at each start.
-    Maker,
-    /// Nobody.
+    /// A unit whose command has exited and may be unsafe to repeat. Nothing starts it again.
+    #[serde(rename = "done")] Done,
+    /// A systemd unit that creates a new container each time it starts.
+    #[serde(rename = "maker")] Maker,
+    /// Nothing starts the workload automatically.
     Nobody,
 }
 
 impl Starter {
-    /// Whose a workload is that it starts.
+    /// Returns the owner category of workloads with this starter.
     #[must_use]
     pub const fn owner(self) -> Owner {
         match self {
@@ -77,26 +75,27 @@ impl Starter {
         }
     }
 
-    /// Why lockkeeper neither starts nor misses it, wherever it is.
+    /// Returns why lockkeeper never starts or requires workloads with this starter, regardless of
+    /// which cluster managers are present.
     #[must_use]
     pub const fn forbids(self) -> Option<&'static str> {
         Some(match self {
-            Self::Pacemaker => "Pacemaker runs it, here or elsewhere",
-            Self::Swarm => "a task of Docker Swarm, which runs it here or elsewhere",
-            Self::Kubernetes => "a container of Kubernetes, which runs it here or elsewhere",
-            Self::Ecs => "a container of ECS, which runs it here or elsewhere",
-            Self::Nomad => "an allocation of Nomad, which runs it here or elsewhere",
-            Self::ComposeRun => "a job that `compose run` has begun",
+            Self::Pacemaker => "managed by Pacemaker, which may run it on any machine",
+            Self::Swarm => "a Docker Swarm task, which may run on any machine",
+            Self::Kubernetes => "a Kubernetes container, which may run on any machine",
+            Self::Ecs => "an ECS container, which may run on any machine",
+            Self::Nomad => "a Nomad allocation, which may run on any machine",
+            Self::ComposeRun => "a one-off job started by `compose run`",
             Self::Runner => "a job of a CI runner",
             Self::Done => {
-                "its command has ended, and neither ExecStop= nor [Install] says that it may be repeated"
+                "its command has exited, and without ExecStop= or [Install] it may be unsafe to run again"
             }
             Self::Boot | Self::Cluster | Self::Maker | Self::Nobody => return None,
         })
     }
 }
 
-/// What a label's name begins with, and whose the container is then.
+/// Prefixes of container label names that identify an orchestrator or a CI runner.
 const LABELS: [(&str, Starter); 8] = [
     ("com.docker.swarm.task", Starter::Swarm),
     ("io.kubernetes.pod.", Starter::Kubernetes),
@@ -107,10 +106,11 @@ const LABELS: [(&str, Starter); 8] = [
     ("com.nirima.jenkins.", Starter::Runner),
     ("org.testcontainers", Starter::Runner),
 ];
-/// The network that GitHub's runner makes for the containers of each job.
+/// The name prefix of the network that the GitHub Actions runner creates for each job's containers.
 const GITHUB: &str = "github_network_";
 
-/// Who looks after a container, where its labels or its network say so.
+/// Detects the orchestrator or job runner that manages a container, from the container's labels and
+/// network name.
 pub fn of_container<'a>(
     labels: impl IntoIterator<Item = (&'a str, &'a str)>,
     network: &str,

@@ -1,5 +1,6 @@
-//! What runs on a node, as systemd and the container engines tell it, and what of it is worth
-//! writing down before a disturbance.
+//! The workload record: the units and containers that were running before an update or reboot. The
+//! executor stores it on disk, and later uses it to restore the workloads and to verify the node's
+//! health.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -19,138 +20,137 @@ pub use super::{
 };
 use crate::glob::any_matches;
 
-/// Format of the stored record.
+/// The schema version of the stored workload record.
 pub const SCHEMA: u32 = 1;
 
-/// What ran before the disturbance.
+/// The units and containers that were running before an update or reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// [`SCHEMA`].
+    /// The version of the stored format. See [`SCHEMA`].
     pub schema: u32,
-    /// The boot it was taken in.
+    /// The id of the boot during which the record was taken.
     pub boot_id: String,
-    /// When; for people only.
+    /// When the record was taken.
     pub taken: Timestamp,
-    /// Units that were active, by name.
+    /// The units that were active, sorted by name.
     pub units: Vec<RecordedUnit>,
-    /// Units that were failing already: nobody is blamed for them later.
+    /// Units that were already failing, and therefore do not count against the update.
     pub failing: Vec<String>,
-    /// Jobs that were at work: services of the type `oneshot` that had not ended.
+    /// The `oneshot` services that were still running.
     #[serde(default)]
     pub jobs: Vec<String>,
-    /// Containers that ran, in the order they were started in.
+    /// The containers that were running, in the order in which they had been started.
     pub containers: Vec<RecordedContainer>,
-    /// Checks of the admin's own that failed already, by name.
+    /// The names of the administrator's health checks that were already failing.
     #[serde(default)]
     pub checks: Vec<String>,
-    /// Containers that were there and did not run.
+    /// Containers that existed but were not running.
     #[serde(default)]
     pub stopped: Vec<Stopped>,
-    /// Sentences for wishes that could not be understood, or not be read.
+    /// Warnings about restore settings that were invalid or unreadable.
     #[serde(default)]
-    pub doubts: Vec<String>,
-    /// It was brought up to date when packages had been installed: what is in it ran, or did not, directly
-    /// before the reboot.
+    #[serde(rename = "doubts")] pub doubts: Vec<String>,
+    /// Whether the record was refreshed after packages were installed, so that it reflects the
+    /// state directly before the reboot.
     #[serde(default)]
-    pub settled: bool,
-    /// What users run without root, by their names.
+    #[serde(rename = "settled")] pub settled: bool,
+    /// The records of rootless workloads, by user name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, Record>,
 }
 
-/// A container that did not run.
+/// A container that existed but was not running when the workload record was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// Whose it is.
     pub engine: Engine,
-    /// Its name.
     pub name: String,
 }
 
-/// A unit that was active.
+/// A unit that was active when the workload record was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedUnit {
-    /// `web.service`
+    /// The unit name, such as `web.service`.
     pub name: String,
-    /// Its unit file, or the file it is generated from.
+    /// The path of the unit file, or of the source file for a generated unit.
     pub file: String,
-    /// Whether it is started again, and judged.
+    /// Whether lockkeeper starts the unit again, and whether the node's health depends on it.
     #[serde(default)]
     pub restore: Restore,
-    /// Who starts it after a reboot; not known of what an earlier version has written down.
+    /// The mechanism that starts the unit after a reboot. `None` in records written by older
+    /// versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starter: Option<Starter>,
-    /// When it was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// It was restarted by itself over and over already.
+    /// Whether the unit was already in a restart loop before the update.
     #[serde(default)]
-    pub restless: bool,
-    /// What somebody has mounted by hand, and starting it would mount.
+    #[serde(rename = "restless")] pub restless: bool,
+    /// The name of a manually started mount unit that starting this unit would pull in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounts: Option<String>,
-    /// Why it is not lockkeeper's to start.
+    /// Why lockkeeper must not start the unit. `None` if it may.
     #[serde(skip)]
     pub left: Option<String>,
 }
 
-/// A container that ran.
-#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+/// A container that was running when the workload record was taken.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedContainer {
-    /// Whose it is.
     pub engine: Engine,
-    /// Its name; the id changes when a unit recreates it.
+    /// The name identifies the container across reboots, because its id changes when a unit
+    /// recreates it.
     pub name: String,
-    /// Its id at that time.
+    /// The container's id when the record was taken.
     #[serde(default)]
     pub id: String,
-    /// The image, as it was named.
+    /// The image reference that the container was created with.
     pub image: String,
-    /// When the engine starts it by itself.
     pub policy: Policy,
-    /// The unit that runs it, and brings it back.
+    /// The systemd unit that runs the container and brings it back after a reboot.
     pub unit: Option<String>,
-    /// That unit makes another one at each start, since it does not name it.
+    /// Whether the container's unit runs it without `--name`, and so creates an additional
+    /// container at each start.
     #[serde(default)]
-    pub anew: bool,
-    /// What it runs, word by word.
+    #[serde(rename = "anew")] pub anew: bool,
+    /// The container's program and arguments.
     #[serde(default)]
     pub command: Vec<String>,
-    /// The engine removes it when it stops (`--rm`).
+    /// Whether the engine removes the container when it stops (`--rm`).
     pub removes_itself: bool,
-    /// Its health check failed already.
+    /// Whether the container's health check was already failing before the update.
     pub unhealthy: bool,
-    /// When it was started.
     pub started: Option<Timestamp>,
-    /// It was restarted by itself over and over already.
+    /// Whether the container was already in a restart loop before the update.
     #[serde(default)]
-    pub restless: bool,
-    /// Whether it is started again, and judged.
+    #[serde(rename = "restless")] pub restless: bool,
+    /// Whether lockkeeper starts the container again, and whether the node's health depends on it.
     #[serde(default)]
     pub restore: Restore,
-    /// How long it may take after its start until it is healthy.
+    /// How many seconds the container may take after its start to become healthy.
     #[serde(default)]
     pub health_timeout_secs: Option<u64>,
-    /// Its place in a project of Compose.
+    /// The Compose project and service that the container belongs to.
     #[serde(default)]
     pub compose: Option<Compose>,
-    /// Names or ids of containers whose namespaces it shares, or whose volumes it takes.
+    /// Names or ids of the containers whose namespaces or volumes this container uses.
     #[serde(default)]
-    pub joins: Vec<String>,
-    /// Who starts it after a reboot; not known of what an earlier version has written down.
+    #[serde(rename = "joins")] pub joins: Vec<String>,
+    /// The mechanism that starts the container after a reboot. `None` in records written by older
+    /// versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starter: Option<Starter>,
-    /// Why it is not lockkeeper's to start.
+    /// Why lockkeeper must not start the container. `None` if it may.
     #[serde(skip)]
     pub left: Option<String>,
-    /// The id of a container that it cannot be started without, and that is gone.
+    /// The id of a removed container whose namespace this container needs in order to start.
     #[serde(skip)]
     pub lacks: Option<String>,
 }
 
 impl Record {
-    /// The record of what is observed: only what ought to run afterwards as well.
+    /// Builds a record from the current units and containers. It lists only workloads that should
+    /// also run after the update.
     #[must_use]
     pub fn of(boot_id: String, taken: Timestamp, units: &Units, containers: &[Container]) -> Self {
         let mut running: Vec<&Container> = containers.iter().filter(|c| c.running).collect();
@@ -198,14 +198,16 @@ impl Record {
         }
     }
 
-    /// The record with the containers that did not run. One that a unit runs is that unit's affair.
+    /// Sets the list of containers that were not running. Whether a container that belongs to a
+    /// unit runs is up to that unit.
     #[must_use]
     pub fn with_stopped(self, stopped: Vec<Stopped>) -> Self {
         Self { stopped, ..self }
     }
 
-    /// The record with what has been started since it was taken, as `now` has it. What does not run any more
-    /// stays in it: the packages that were installed meanwhile may have stopped it.
+    /// Adds the workloads in `now` that were started after the record was taken. Workloads that
+    /// have stopped stay in the record, because the packages installed in the meantime may have
+    /// stopped them.
     #[must_use]
     pub fn with_news(mut self, now: Self) -> Self {
         self = self.without_started(&now);
@@ -218,7 +220,7 @@ impl Record {
                 (known.engine, &known.name) == (container.engine, &container.name)
             };
             match self.containers.iter_mut().find(same) {
-                // One that was recreated meanwhile.
+                // The container was recreated after the record was taken.
                 Some(known) if known.id != container.id => *known = container,
                 Some(_) => {}
                 None => self.containers.push(container),
@@ -235,7 +237,7 @@ impl Record {
         self
     }
 
-    /// The record in which nothing counts as stopped that runs now.
+    /// Removes the containers that are running in `now` from the list of stopped containers.
     #[must_use]
     pub fn without_started(mut self, now: &Self) -> Self {
         self.stopped.retain(|stopped| {
@@ -244,7 +246,7 @@ impl Record {
         self
     }
 
-    /// The record without the units and containers whose names match one of `globs`.
+    /// Removes the units and containers whose names match one of `globs`.
     #[must_use]
     pub fn without(mut self, globs: &[String]) -> Self {
         self.units.retain(|u| !any_matches(globs, &u.name));
@@ -254,14 +256,15 @@ impl Record {
         self
     }
 
-    /// The record without the users whose names match none of `globs`.
+    /// Keeps only the records of users whose names match one of `globs`.
     #[must_use]
     pub fn of_users(mut self, globs: &[String]) -> Self {
         self.users.retain(|name, _| any_matches(globs, name));
         self
     }
 
-    /// A user's own record, as a part of this one: of itself it says only what it is about.
+    /// Adds a user's record. Only its workloads are kept: the schema, boot id and time come from
+    /// the system record, and its checks and nested users are dropped.
     #[must_use]
     pub fn with_user(mut self, name: String, own: Self) -> Self {
         let own = Self {
@@ -276,20 +279,21 @@ impl Record {
         self
     }
 
-    /// Of the containers that run now, those that somebody had stopped and the engine has started by
-    /// their restart policy.
+    /// Returns the containers in `running` that were stopped before the reboot, and that their
+    /// engine has started again because of their restart policy.
     #[must_use]
     pub fn resurrected<'a>(&self, running: &'a [Container]) -> Vec<&'a Container> {
         let stopped =
             |c: &Container| self.stopped.iter().any(|s| s.engine == c.engine && s.name == c.name);
-        // One with `unless-stopped` its engine leaves as it was: whoever had stopped it has started it again.
+        // An engine never revives a stopped `unless-stopped` container, so if such a container
+        // runs, a user started it.
         let by_policy = |c: &Container| {
             matches!(c.policy, Policy::Always | Policy::OnFailure) && c.unit.is_none()
         };
         running.iter().filter(|c| stopped(c) && by_policy(c)).collect()
     }
 
-    /// The engines that had running containers.
+    /// Returns the engines that had running containers.
     #[must_use]
     pub fn engines(&self) -> Vec<Engine> {
         let mut engines: Vec<Engine> = self.containers.iter().map(|c| c.engine).collect();
@@ -299,7 +303,7 @@ impl Record {
     }
 }
 
-/// The units whose commands run a container by name.
+/// Maps each container that a unit's start command names to that unit.
 fn owners(units: &[&Unit]) -> BTreeMap<Named, String> {
     let runs = |unit: &&Unit| {
         let name = unit.name.clone();
@@ -309,7 +313,8 @@ fn owners(units: &[&Unit]) -> BTreeMap<Named, String> {
     units.iter().flat_map(runs).collect()
 }
 
-/// What a unit's containers say of it: the strictest, where one unit runs several.
+/// Derives each unit's restore mode from its containers. If a unit runs several containers, the
+/// strictest mode wins.
 fn wishes_by_unit(
     containers: impl Iterator<Item = (Option<String>, Restore)>,
 ) -> BTreeMap<String, Restore> {
@@ -324,8 +329,8 @@ fn wishes_by_unit(
 }
 
 impl RecordedUnit {
-    /// A unit that says nothing goes by what its container says. Of a target the node never fails: what
-    /// it has pulled in is recorded itself.
+    /// A unit without its own restore mode inherits the mode of its container. Targets default to
+    /// best-effort, because the units that they pull in are recorded separately.
     fn of(unit: &Unit, container: Option<&Restore>) -> Self {
         let lenient = unit.kind() == "target" || unit.nofail;
         let silent = if lenient { Restore::BestEffort } else { Restore::default() };
@@ -345,7 +350,7 @@ impl RecordedUnit {
 }
 
 impl RecordedContainer {
-    /// A container that says nothing goes by what the unit that runs it says.
+    /// A container without its own restore settings inherits those of the unit that runs it.
     fn of(now: &Container, owner: Option<String>, units: &Units) -> Self {
         let unit = owner.as_ref().and_then(|name| units.get(name));
         let restore_policy = unit.map_or_else(

@@ -1,4 +1,5 @@
-//! What restarts over and over before an update does so after it, too.
+//! Detects workloads in a restart loop. A workload that was already looping before an update will
+//! keep doing so afterwards, so only new restarts count against the update.
 
 use std::collections::BTreeMap;
 
@@ -6,26 +7,27 @@ use jiff::Timestamp;
 
 use super::unit::FRESH;
 
-/// Whether something was restarted by itself more than once, and last so short a time ago that it is going to
-/// be again.
+/// Returns whether a workload was restarted automatically more than once, and so recently that it
+/// will probably restart again.
 #[must_use]
 pub(crate) fn is_restless(restarts: u32, since: Option<Timestamp>, now: Timestamp) -> bool {
     restarts > 1 && since.is_some_and(|since| now.duration_since(since) < FRESH)
 }
 
-/// Counts of automatic restarts, by the name of what restarts.
+/// The number of automatic restarts, by workload name.
 pub type Restarts = BTreeMap<String, u32>;
 
-/// Names, each with a sentence, of what was restarted by itself between two looks: it may be running at each
-/// look and still not stay up. What was not running at the first look counts from zero. Nothing is said of
-/// `known` names.
+/// Returns a name and a message for each workload that was restarted automatically between two
+/// polls. Such a workload can be running at every poll and still not stay up.
+///
+/// A workload that is absent from `before` counts from zero. Names in `ignored` are not reported.
 #[must_use]
 pub fn restarted(before: &Restarts, now: &Restarts, known: &[String]) -> Vec<(String, String)> {
     let news = now.iter().filter(|(name, count)| {
         **count > before.get(*name).copied().unwrap_or_default() && !known.contains(name)
     });
     let sentence = |(name, count): (&String, &u32)| {
-        (name.clone(), format!("{name} was restarted by itself ({count} times by now)"))
+        (name.clone(), format!("{name} was restarted automatically ({count} times so far)"))
     };
     news.map(sentence).collect()
 }
@@ -63,8 +65,8 @@ mod tests {
         assert_eq!(
             restarted.into_iter().map(|(_, sentence)| sentence).collect::<Vec<_>>(),
             [
-                "a.service was restarted by itself (2 times by now)",
-                "new.service was restarted by itself (5 times by now)",
+                "a.service was restarted automatically (2 times so far)",
+                "new.service was restarted automatically (5 times so far)",
             ]
         );
     }

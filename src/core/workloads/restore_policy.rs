@@ -1,35 +1,36 @@
-//! What an admin wants of a workload after a disturbance.
+//! Per-workload restore settings, which an administrator sets with container labels or in the
+//! `[X-Lockkeeper]` section of a unit file.
 
 use std::{fmt::Display, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// The longest time a container may be given to become healthy.
+/// The longest time that a container may be given to become healthy.
 pub const LONGEST_HEALTH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// More letters of a word that is not understood are not repeated.
+/// The number of characters of an invalid value that a warning quotes.
 const LONGEST_WORD: usize = 40;
 
-/// Whether a workload is started again, and judged. The strictest comes last.
+/// Whether lockkeeper starts a workload again after an update, and whether the node's health
+/// depends on it. The variants are ordered from least to most strict.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Restore {
-    /// Neither started nor judged.
+    /// The workload is neither started nor checked.
     No,
-    /// Started; reported if it does not come, but the node does not fail for it.
+    /// The workload is started. A failure is reported, but does not make the node unhealthy.
     BestEffort,
-    /// It must be back, or the node has failed. What nobody has said anything about is.
+    /// The workload must come back, or the node is unhealthy. This is the default.
     #[default]
     Required,
 }
 
 impl Restore {
-    /// Every choice.
     pub const ALL: [Self; 3] = [Self::No, Self::BestEffort, Self::Required];
 
-    /// Its word in labels and unit files.
+    /// Returns the value that selects this mode in container labels and unit files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,31 +41,33 @@ impl Restore {
     }
 }
 
-/// What a label, or a unit file, says.
+/// The restore settings from a container's labels or a unit's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestorePolicy {
-    /// Nothing when nothing is said.
+    /// The configured restore mode, or `None` if it is not set.
     pub restore: Option<Restore>,
-    /// How long a container may take after its start until it is healthy.
+    /// How long a container may take after its start to become healthy.
     pub health_timeout: Option<Duration>,
-    /// Sentences for what could not be understood, or not be read.
+    /// Warnings about settings that were invalid or unreadable.
     pub doubts: Vec<String>,
 }
 
 impl RestorePolicy {
-    /// Takes what one key says.
+    /// Sets the restore mode from a label or unit file value. An invalid value counts as `required`
+    /// and adds a warning.
     pub fn take_restore(&mut self, subject: &str, key: &str, value: &str) {
         let known = Restore::ALL.into_iter().find(|choice| choice.name() == value);
         self.restore = Some(known.unwrap_or_default());
         let value = shown(value);
         if known.is_none() {
             self.doubts.push(format!(
-                "{subject}: {key}={value} is none of no, best-effort and required: it counts as required"
+                "{subject}: {key}={value} is invalid (expected no, best-effort or required): it counts as required"
             ));
         }
     }
 
-    /// Takes a time limit; `parsed`: the value, or why it is none.
+    /// Sets the health timeout from `parsed`, the result of parsing `value`. An invalid or too long
+    /// timeout is ignored and adds a warning.
     pub fn take_health_timeout(
         &mut self,
         subject: &str,
@@ -76,16 +79,16 @@ impl RestorePolicy {
         match parsed {
             Ok(limit) if limit <= LONGEST_HEALTH_TIMEOUT => self.health_timeout = Some(limit),
             Ok(_) => self.doubts.push(format!(
-                "{subject}: {key}={value} is more than the {} minutes there are: it counts as not set",
+                "{subject}: {key}={value} exceeds the maximum of {} minutes: the setting is ignored",
                 LONGEST_HEALTH_TIMEOUT.as_secs() / 60
             )),
             Err(why) => self
                 .doubts
-                .push(format!("{subject}: {key}={value} {why}: it counts as not set")),
+                .push(format!("{subject}: {key}={value} {why}: the setting is ignored")),
         }
     }
 
-    /// This, and where it says nothing, what `other` says.
+    /// Returns these settings, with unset values taken from `other`.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self {
@@ -95,20 +98,21 @@ impl RestorePolicy {
         }
     }
 
-    /// The node fails when the workload does.
+    /// Returns whether a failure of the workload makes the node unhealthy.
     #[must_use]
     pub fn judged(&self) -> bool {
         self.restore() == Restore::Required
     }
 
-    /// What counts: required unless something else is said.
+    /// Returns the effective restore mode, which defaults to `Required`.
     #[must_use]
     pub fn restore(&self) -> Restore {
         self.restore.unwrap_or_default()
     }
 }
 
-/// A word of somebody else's, as it fits into a sentence: labels may be of any length, and hold anything.
+/// Truncates and escapes an untrusted value for use in a message. Labels can have any length and
+/// content.
 #[must_use]
 pub fn shown(word: &str) -> String {
     let plain: String = word.chars().take(LONGEST_WORD).flat_map(char::escape_debug).collect();
@@ -133,7 +137,7 @@ mod tests {
         assert_eq!(
             restore_policy.doubts,
             [
-                "web.service: Restore=never is none of no, best-effort and required: it counts as required"
+                "web.service: Restore=never is invalid (expected no, best-effort or required): it counts as required"
             ]
         );
     }

@@ -1,4 +1,5 @@
-//! What any reboot would lose, or trip over, and no record has: it is named beforehand.
+//! Detects reboot risks that the workload record does not cover, so that they can be reported in
+//! advance: manual mounts that would be lost, and port conflicts between services and containers.
 
 use jiff::Timestamp;
 
@@ -7,7 +8,8 @@ use super::{
     record::{Container, Unit, Units},
 };
 
-/// Where engines, the kernel and sessions mount things for themselves.
+/// Directories under which container engines, the kernel and login sessions manage their own
+/// mounts.
 const OTHERS: [&str; 17] = [
     "/boot",
     "/dev",
@@ -28,8 +30,8 @@ const OTHERS: [&str; 17] = [
     "/var/lib/snapd",
 ];
 
-/// Where file systems are mounted that somebody has mounted since the boot, and that no unit knows: nothing
-/// mounts them again. With the kind of each.
+/// Returns the mount point and file system type of each file system that was mounted by hand since
+/// the boot. These mounts have no unit file, so nothing mounts them again after a reboot.
 pub(crate) fn mounted_by_hand(boot: &Boot) -> impl Iterator<Item = (String, &str)> {
     let automatic: Vec<String> =
         boot.units.values().filter(|unit| unit.service_type == "autofs").map(place).collect();
@@ -46,7 +48,7 @@ pub(crate) fn mounted_by_hand(boot: &Boot) -> impl Iterator<Item = (String, &str
     by_hand.map(|unit| (place(unit), unit.service_type.as_str()))
 }
 
-/// Where a mount unit mounts: its name says it (systemd.unit(5)).
+/// Returns the mount point of a mount unit, by unescaping the unit's name (systemd.unit(5)).
 fn place(unit: &Unit) -> String {
     let name = unit.name.rsplit_once('.').map_or(unit.name.as_str(), |(name, _)| name);
     let mut path = vec![b'/'];
@@ -74,8 +76,9 @@ fn is_below(place: &str, folder: &str) -> bool {
     place.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Sentences for services that the boot starts and somebody has stopped, where containers listen that were
-/// started since: one of the two will not get its port.
+/// Returns a warning for each possible port conflict after a reboot: an enabled service was
+/// stopped, and a container that listens on host ports was started afterwards. The boot starts
+/// both, and one may not get its port.
 #[must_use]
 pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<String> {
     let mut sentences = Vec::new();
@@ -89,8 +92,9 @@ pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<Stri
             let Container { name, engine, ports, .. } = container;
             let ports = ports.join(", ");
             sentences.push(format!(
-                "{} is enabled and was stopped: the boot starts it again, and it may take the port of container \
-                 {name} ({engine}), which listens since ({ports}); if so, systemctl disable {}",
+                "{} is stopped but enabled, so it starts at the next boot and may take a port from container \
+                    {name} ({engine}), which was started later (ports: {ports}); if they conflict, run `systemctl \
+                    disable {}`",
                 unit.name, unit.name
             ));
         }
@@ -98,7 +102,7 @@ pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<Stri
     sentences
 }
 
-/// The boot starts it, and somebody has stopped it since.
+/// Returns whether the service starts at boot but was stopped after the boot finished.
 fn was_stopped(unit: &Unit, boot: &Boot) -> bool {
     unit.active == "inactive"
         && unit.service_type != "oneshot"
@@ -108,7 +112,7 @@ fn was_stopped(unit: &Unit, boot: &Boot) -> bool {
         && is_later(unit.since, boot.ready)
 }
 
-/// What is not known is not later.
+/// Returns whether `at` is later than `than`, or `false` if either time is unknown.
 fn is_later(at: Option<Timestamp>, than: Option<Timestamp>) -> bool {
     at.zip(than).is_some_and(|(at, than)| at > than)
 }

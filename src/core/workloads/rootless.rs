@@ -1,5 +1,6 @@
-//! What a user's own process says of what the user runs without root. It is the user's word: it counts,
-//! where an admin has said that it does, and is kept within bounds.
+//! Merges reports about users' rootless workloads into the system's report. They come from a
+//! process with the user's rights and are untrusted, so they are sanitised and truncated. They
+//! count only for users listed in `workloads.users`.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,30 +11,32 @@ use super::{
 };
 use crate::text::{Replacement, head};
 
-/// So many sentences of one user are passed on.
+/// The maximum number of messages that are kept from one user's list.
 const SENTENCES: usize = 20;
-/// So many letters of each.
+/// The maximum length of a message from a user, in characters.
 const LETTERS: usize = 400;
 
-/// What one look says of the workloads: of the system's, or of a user's.
+/// The result of one health poll of the system's workloads, or of one user's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Judgement {
-    /// What is wrong, one sentence each.
+    /// One message for each problem.
     pub failing: Vec<String>,
-    /// How often each of what runs was restarted by itself.
+    /// How often each running workload was restarted automatically.
     pub restarts: Restarts,
-    /// Names of what needs no sentence for a restart: it has one, or is excused.
-    pub known: Vec<String>,
-    /// What is still starting.
+    /// Workloads whose restarts are not reported, because they are already reported as failing or
+    /// are allowed to fail.
+    #[serde(rename = "known")] pub known: Vec<String>,
+    /// The workloads that are still starting.
     #[serde(default)]
     pub awaited: Vec<Awaited>,
-    /// The names of what is wrong.
+    /// The names of the workloads that have a problem.
     #[serde(default)]
     pub missing: Vec<String>,
 }
 
 impl Judgement {
-    /// With what was said of `user`'s workloads.
+    /// Merges in the health of `user`'s workloads, prefixing each name and message with the user's
+    /// name.
     pub fn add(&mut self, user: &str, said: Self) {
         self.failing.extend(sentences(user, said.failing));
         let restarts = said.restarts.into_iter().map(|(name, count)| (named(user, &name), count));
@@ -46,7 +49,8 @@ impl Judgement {
 }
 
 impl Outlook {
-    /// With what was said of `user`'s workloads.
+    /// Merges in the reboot prediction for `user`'s workloads, and marks each entry with the user's
+    /// name.
     pub fn add(&mut self, user: &str, said: Self) {
         self.workloads.extend(said.workloads.into_iter().map(|row| Row {
             user: Some(user.to_owned()),
@@ -61,8 +65,8 @@ impl Outlook {
     }
 }
 
-/// The sentences, each with the user's name: not more of them, nor longer ones, than a person reads, and
-/// nothing that could move a terminal's cursor.
+/// Prefixes each message with the user's name, limits the number and length of the messages, and
+/// replaces terminal control characters.
 #[must_use]
 pub fn sentences(user: &str, said: Vec<String>) -> Vec<String> {
     let more = said.len().saturating_sub(SENTENCES);
@@ -78,7 +82,8 @@ fn named(user: &str, text: &str) -> String {
     format!("{user}: {}", plain(text))
 }
 
-/// A user's text, in one line and not too long.
+/// Truncates untrusted text from a user and replaces its line breaks and control characters with
+/// spaces.
 #[must_use]
 pub fn plain(text: &str) -> String {
     head(text, Replacement::Space, LETTERS)
@@ -116,10 +121,10 @@ mod tests {
             let restarted = restarted(&before.restarts, &now.restarts, &now.known);
             restarted.into_iter().map(|(_, sentence)| sentence).collect()
         };
-        let text = "web.service was restarted by itself (2 times by now)";
+        let text = "web.service was restarted automatically (2 times so far)";
         assert_eq!(news(&looks(1, 2, &[])), [format!("alice: {text}")]);
         assert!(news(&looks(1, 2, &["web.service"])).is_empty());
-        // What alice excuses is alice's.
+        // A name that alice ignores applies only to her own workload, not to the system's.
         assert_eq!(news(&looks(2, 1, &["web.service"])), [text]);
     }
 }

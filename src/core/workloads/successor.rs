@@ -1,5 +1,6 @@
-//! Containers that others have followed: those of a deployment, which has the version in their names, and those
-//! of a service that runs in fewer containers than before.
+//! Finds recorded containers that were replaced and therefore must not be started again. This
+//! covers deployments that put the version into the container name, and Compose services that were
+//! scaled down.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use super::{
     wrapped::{Named, is_made_up},
 };
 
-/// Those of the record that do not run, each with the name of one that runs in its place.
+/// Maps each recorded container that is not running to the name of the running container that
+/// replaces it, if any.
 #[must_use]
 pub fn succeeded(
     record: &Record,
@@ -38,7 +40,7 @@ pub fn succeeded(
     found
 }
 
-/// Another container of the same service.
+/// Returns whether two containers belong to the same Compose service.
 fn is_sibling(own: &RecordedContainer, other: &Container) -> bool {
     let same = own.compose.as_ref().zip(other.compose.as_ref());
     own.engine == other.engine
@@ -47,22 +49,25 @@ fn is_sibling(own: &RecordedContainer, other: &Container) -> bool {
         })
 }
 
-/// The same by another version.
+/// Returns whether `other` is another version of the recorded container: it has the same image
+/// repository, and its name differs only in a version suffix.
 fn is_next(own: &RecordedContainer, other: &Container) -> bool {
     own.engine == other.engine
         && repository(&own.image) == repository(&other.image)
         && differ_by_version(&own.name, &other.name)
 }
 
-/// An image's name without tag and digest.
+/// Returns an image reference without its tag and digest.
 fn repository(image: &str) -> &str {
     let image = image.split('@').next().unwrap_or(image);
-    // A colon before a slash is that of a port.
+    // A colon before a slash introduces the registry's port, not a tag.
     let name = image.rfind('/').map_or(0, |slash| slash + 1);
     image[name..].find(':').map_or(image, |colon| &image[..name + colon])
 }
 
-/// `app-web-3f2a91` and `app-web-99aa01`; not `app-web-1` and `app-web-2`, which may both be wanted.
+/// Returns whether two container names differ only in a version suffix, like `app-web-3f2a91` and
+/// `app-web-99aa01`. Replica numbers, as in `app-web-1` and `app-web-2`, do not count, because both
+/// replicas may be wanted.
 fn differ_by_version(one: &str, other: &str) -> bool {
     let cut = |name: &str| name.rfind(['-', '_']).or_else(|| name.rfind('.'));
     let parts = |name: &str| cut(name).map(|at| (name[..at].to_owned(), name[at + 1..].to_owned()));

@@ -1,29 +1,33 @@
-//! What ties something that is missing after an update to that update.
+//! Finds the packages of an update that may have caused a workload to fail. The result is added to
+//! the failure reason, as a hint for the administrator.
 
 use std::collections::BTreeMap;
 
 use super::record::{Unit, Units};
 use crate::packages::plan::Plan;
 
-/// Packages that every container of an engine runs by.
+/// The packages that all containers of an engine depend on, keyed by the engine's suffix in
+/// workload names.
 const ENGINES: &[(&str, &[&str])] = &[
     ("(docker)", &["docker.io", "docker-ce", "containerd", "containerd.io", "runc"]),
     ("(podman)", &["podman", "conmon", "crun", "runc", "netavark", "aardvark-dns"]),
 ];
 
-/// The files by which units may belong to a package.
+/// Returns the unit files and programs of `units`, so that the caller can look up which packages
+/// own them.
 #[must_use]
 pub fn files(units: &Units) -> Vec<String> {
     units.values().flat_map(of).cloned().collect()
 }
 
-/// A unit's own file, and the programs that it runs.
+/// Returns the programs that a unit runs, and its unit file.
 fn of(unit: &Unit) -> impl Iterator<Item = &String> {
     let programs = unit.before.iter().chain(&unit.starts).filter_map(|command| command.first());
     programs.chain([&unit.file]).filter(|file| file.starts_with('/'))
 }
 
-/// A sentence for each package of `plan` that something `missing` runs by. `owners`: packages by file.
+/// Returns a message for each package in `plan` that a `missing` workload depends on. `owners` maps
+/// file paths to the packages that own them.
 #[must_use]
 pub fn ties(
     missing: &[String],
@@ -41,9 +45,9 @@ pub fn ties(
                 && missing.iter().any(|name| name.ends_with(engine))
         });
         let what = match (by_file, engine) {
-            (Some(file), _) => format!("has {file}"),
+            (Some(file), _) => format!("provides {file}"),
             (None, Some((engine, _))) => {
-                format!("runs the containers of {}", engine.trim_matches(['(', ')']))
+                format!("is used to run {} containers", engine.trim_matches(['(', ')']))
             }
             (None, None) => continue,
         };
@@ -71,10 +75,10 @@ mod tests {
             let missing: Vec<String> = missing.iter().map(|name| (*name).to_owned()).collect();
             super::ties(&missing, &units, &owners, &plan(names))
         };
-        let nginx = "nginx-core 2, which this update has installed, has /usr/sbin/nginx";
+        let nginx = "nginx-core 2, which this update has installed, provides /usr/sbin/nginx";
         assert_eq!(ties(&["web.service"], &["libc6", "nginx-core"]), [nginx]);
         assert_eq!(ties(&["web.service"], &["libc6", "docker.io"]), [""; 0]);
-        let docker = "docker.io 2, which this update has installed, runs the containers of docker";
+        let docker = "docker.io 2, which this update has installed, is used to run docker containers";
         assert_eq!(ties(&["container db (docker)"], &["docker.io", "podman"]), [docker]);
         assert_eq!(ties(&[], &["docker.io", "nginx-core"]), [""; 0]);
     }

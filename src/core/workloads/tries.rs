@@ -1,17 +1,16 @@
-//! What was started again and did not come up: when it is tried once more, and what its engine or systemd said.
+//! Tracks attempts to start workloads during a restore. It schedules retries with exponential
+//! back-off, and keeps the last error from systemd or the container engine.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::time::Mono;
 
-/// The first pause; each is twice as long as the one before.
+/// The delay before the first retry. It doubles with each further attempt.
 const FIRST: Duration = Duration::from_secs(1);
-/// No pause is longer.
 const LONGEST: Duration = Duration::from_secs(60);
-/// So much of an answer is kept.
 const LETTERS: usize = 300;
 
-/// What was tried, by the name of each workload.
+/// The attempts made so far to start each workload, by workload name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tries(BTreeMap<String, Try>);
 
@@ -23,14 +22,15 @@ struct Try {
 }
 
 impl Tries {
-    /// Takes a try that ended at `now`; `said`: what the engine or systemd answered, if it was a no.
+    /// Records a start attempt that ended at `now`. `error` is the message from systemd or the
+    /// container engine if the attempt failed.
     pub fn note(&mut self, name: &str, said: Option<&str>, now: Mono) {
         let count = self.0.get(name).map_or(0, |before| before.count).saturating_add(1);
         let said = said.map(|text| text.chars().take(LETTERS).collect());
         self.0.insert(name.to_owned(), Try { count, last: now, said });
     }
 
-    /// Whether it may be tried at `now`.
+    /// Returns whether the back-off delay for the workload `name` has passed.
     #[must_use]
     pub fn is_due(&self, name: &str, now: Mono) -> bool {
         let Some(Try { count, last, .. }) = self.0.get(name) else { return true };
@@ -38,7 +38,7 @@ impl Tries {
         now.since(*last) >= pause
     }
 
-    /// What was said when it was tried last, by the names of those that were refused.
+    /// Returns the error message of each workload whose last start attempt failed.
     #[must_use]
     pub fn said(&self) -> BTreeMap<String, String> {
         let said = |(name, tried): (&String, &Try)| Some((name.clone(), tried.said.clone()?));

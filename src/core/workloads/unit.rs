@@ -1,4 +1,5 @@
-//! One unit as systemd shows it: is it worth writing down before a disturbance, and does it fail?
+//! The state of a systemd unit, and the rules that decide whether the unit belongs in the workload
+//! record and whether it counts as failing.
 
 use std::collections::BTreeMap;
 
@@ -6,74 +7,78 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::restore_policy::RestorePolicy;
 
-/// What was restarted and then stays up, or goes on starting, for so long does not loop.
+/// A restarted workload that stays up, or keeps starting, for this long is not considered to be in
+/// a restart loop.
 pub const FRESH: SignedDuration = SignedDuration::from_secs(60);
 
-/// One unit as systemd shows it now; words as systemd has them.
-#[allow(clippy::struct_excessive_bools, reason = "each is a property of its own")]
+/// The current properties of a systemd unit. States are the strings that systemd reports.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent systemd properties")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unit {
-    /// `web.service`
+    /// The unit name, such as `web.service`.
     pub name: String,
-    /// `loaded`, `not-found`, `masked`, `bad-setting`, `error`
+    /// systemd's `LoadState`: `loaded`, `not-found`, `masked`, `bad-setting` or `error`.
     pub load: String,
-    /// `active`, `inactive`, `failed`, `activating`, …
+    /// systemd's `ActiveState`, such as `active`, `inactive`, `failed` or `activating`.
     pub active: String,
-    /// `running`, `auto-restart`, …
+    /// systemd's `SubState`, such as `running` or `auto-restart`.
     pub sub: String,
-    /// Why it ended: `success`, `exit-code`, …
+    /// systemd's `Result` of the last run, such as `success` or `exit-code`.
     pub result: String,
-    /// `simple`, `oneshot`, …; empty for what is not a service.
+    /// The `Type=` of a service, such as `simple` or `oneshot`, or the file system type of a mount.
+    /// Empty for other units.
     pub service_type: String,
-    /// The bus name it takes, if any; of a workload only one that the bus starts it by.
+    /// The D-Bus name that the service acquires, or empty. For workloads, it is set only if the
+    /// name is activatable.
     pub bus_name: String,
-    /// Made at run time (`systemd-run`), without a file.
+    /// Whether the unit was created at run time without a unit file, for example by `systemd-run`.
     pub transient: bool,
-    /// What pulls it in: `WantedBy`, `RequiredBy`, `BoundBy`, `UpheldBy`.
+    /// The units that pull this unit in: `WantedBy`, `RequiredBy`, `BoundBy` and `UpheldBy`.
     pub wanted_by: Vec<String>,
-    /// Sockets, timers, paths and automounts that start it on demand.
+    /// The sockets, timers, paths and automounts that start this unit on demand.
     pub triggered_by: Vec<String>,
-    /// What it ends with: `Requires`, `Requisite`, `BindsTo`, `PartOf`.
+    /// The units whose stop also stops this unit: `Requires`, `Requisite`, `BindsTo` and `PartOf`.
     pub needs: Vec<String>,
-    /// Its unit file, or the file it is generated from; empty when there is none.
+    /// The path of the unit file, or of the source file for a generated unit. Empty if there is
+    /// none.
     pub file: String,
-    /// Whether the boot is to start it: `enabled`, `disabled`, `static` (it cannot be enabled), …
+    /// systemd's `UnitFileState`, such as `enabled`, `disabled` or `static` (cannot be enabled).
     pub file_state: String,
-    /// The files its settings come from, in the order they are read in.
+    /// The paths of the unit file and its drop-ins, in the order in which systemd reads them.
     pub settings: Vec<String>,
-    /// What those say about restoring it.
+    /// The restore settings from the `[X-Lockkeeper]` section of the unit's files.
     pub restore_policy: RestorePolicy,
-    /// The commands that start it, word by word.
+    /// The `ExecStart=` commands, each as a list of arguments.
     pub starts: Vec<Vec<String>>,
-    /// The commands that run before those, each time.
+    /// The `ExecCondition=` and `ExecStartPre=` commands.
     pub before: Vec<Vec<String>>,
-    /// The commands that run when it ends.
+    /// The `ExecStop=` and `ExecStopPost=` commands.
     pub ends: Vec<Vec<String>>,
-    /// The folder its commands run in; empty when it is the root.
+    /// The unit's `WorkingDirectory=`. Empty for the root directory.
     pub directory: String,
-    /// A job for it waits or runs.
+    /// Whether systemd has a queued or running job for the unit.
     pub busy: bool,
-    /// Times systemd has restarted it by itself since it was started.
+    /// How often systemd has restarted the unit automatically since it was started.
     pub restarts: u32,
-    /// A mount that the boot does without where it cannot be made (`nofail`).
+    /// Whether the unit is a `nofail` mount, which the boot does not require.
     pub nofail: bool,
-    /// systemd stops it when nothing needs it any more (`StopWhenUnneeded=`).
+    /// Whether systemd stops the unit once no other unit needs it (`StopWhenUnneeded=`).
     pub while_needed: bool,
-    /// When it began to start, or else when its state changed last.
+    /// When an activating unit began to start. For any other unit, when its state last changed.
     pub since: Option<Timestamp>,
 }
 
-/// Units by name.
+/// systemd units, keyed by unit name.
 pub type Units = BTreeMap<String, Unit>;
 
 impl Unit {
-    /// `service`, `timer`, …
+    /// Returns the unit type from the name's suffix, such as `service` or `timer`.
     #[must_use]
     pub fn kind(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or_default()
     }
 
-    /// It runs, and one may expect it to run after a reboot as well.
+    /// Returns whether the unit is active and can be expected to run after a reboot too.
     #[must_use]
     pub fn ought_to_run(&self) -> bool {
         let kept = match self.kind() {
@@ -82,7 +87,8 @@ impl Unit {
                 (runs && self.service_type != "oneshot") || self.has_set_up()
             }
             "timer" | "socket" | "path" | "mount" => true,
-            // One that nothing pulls in was started, or isolated, by hand; or the whole boot is for it.
+            // A target that no unit pulls in was started or isolated by hand, or is the default
+            // target.
             "target" => self.wanted_by.is_empty(),
             _ => false,
         };
@@ -92,49 +98,51 @@ impl Unit {
             && self.is_workload()
     }
 
-    /// Its command has ended, and what it has set up by hand stays until it is stopped: a tunnel, a
-    /// firewall, a project of Compose. What the boot starts of that kind is the boot's affair, and what comes
-    /// with a device is that device's.
+    /// Returns whether the service was started by hand and remains active after its command exited,
+    /// like a tunnel, a firewall or a Compose project. Such services are left to systemd if the
+    /// boot or a device starts them.
     fn has_set_up(&self) -> bool {
         let by_hand = self.wanted_by.is_empty() && self.triggered_by.is_empty();
         let with_device = self.needs.iter().any(|name| name.ends_with(".device"));
         self.sub == "exited" && by_hand && !with_device
     }
 
-    /// Its command has ended, and nothing says that it may be done a second time: the unit has no rollback
-    /// (`ExecStop=`), nor is it made to be started at each boot (`[Install]`).
+    /// Returns whether the unit's command has exited and may be unsafe to run again. That is
+    /// assumed if the unit has neither a stop command (`ExecStop=`) nor an `[Install]` section to
+    /// start it at each boot.
     #[must_use]
     pub fn is_done(&self) -> bool {
         let each_boot = !matches!(self.file_state.as_str(), "static" | "");
         self.sub == "exited" && self.ends.is_empty() && !each_boot
     }
 
-    /// It runs, and reads its configuration again.
+    /// Returns whether the unit is running and reloading its configuration.
     fn is_reloading(&self) -> bool {
         matches!(self.active.as_str(), "reloading" | "refreshing")
     }
 
-    /// It has failed, or fails over and over, and that is news about the node.
+    /// Returns whether the unit is a required workload that has failed or is waiting for an
+    /// automatic restart.
     #[must_use]
     pub fn failing(&self) -> bool {
         (self.active == "failed" || self.between_restarts()) && self.is_workload() && self.judged()
     }
 
-    /// It is a job that is at work.
+    /// Returns whether the unit is a `oneshot` service whose command is still running.
     #[must_use]
     pub(crate) fn is_job(&self) -> bool {
         self.service_type == "oneshot" && self.active == "activating"
     }
 
-    /// In words: `db.service is activating (start)`.
+    /// Describes the unit's state for messages, such as `db.service is activating (start)`.
     #[must_use]
     pub fn state(&self) -> String {
         format!("{} is {} ({})", self.name, self.active, self.sub)
     }
 
-    /// systemd still waits for it: it has a limit for that, which the service may prolong, and it has
-    /// not passed. One that has ended badly before and was started again only just now is not taken for
-    /// that: it may do so over and over.
+    /// Returns whether systemd is still waiting for the unit to start, reload or stop. systemd
+    /// enforces its own timeout, which the service may extend. A unit that was restarted
+    /// automatically only recently does not count, because it may be in a restart loop.
     #[must_use]
     pub fn still_starting(&self, now: Option<Timestamp>) -> bool {
         let age = now.zip(self.since).map(|(now, since)| now.duration_since(since));
@@ -147,20 +155,21 @@ impl Unit {
         }
     }
 
-    /// systemd waits to start it again after it ended badly.
+    /// Returns whether systemd is waiting to restart the unit after a failure.
     #[must_use]
     pub(crate) fn between_restarts(&self) -> bool {
         self.active == "activating" && self.sub.starts_with("auto-restart")
     }
 
-    /// The node fails when it does.
+    /// Returns whether a failure of the unit makes the node unhealthy.
     #[must_use]
     pub fn judged(&self) -> bool {
         self.restore_policy.judged()
     }
 
-    /// Not a session, a one-off unit or lockkeeper itself: those are neither restored nor blamed. What
-    /// lockkeeper has for others is a service like any other.
+    /// Returns `false` for login sessions, transient units and lockkeeper's own units, which are
+    /// neither restored nor checked. The hub and the balancer serve other machines, so they count
+    /// as ordinary workloads.
     #[must_use]
     pub fn is_workload(&self) -> bool {
         const NAMES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
@@ -170,7 +179,7 @@ impl Unit {
         !self.transient && !session && (!named || FOR_OTHERS.contains(&self.name.as_str()))
     }
 
-    /// Started when it is needed and gone when it is not.
+    /// Returns whether the unit is started on demand and stops when it is no longer needed.
     fn comes_and_goes(&self) -> bool {
         const NAMES: [&str; 4] = ["getty@", "serial-getty@", "container-getty@", "console-getty."];
         let pulled = !self.wanted_by.is_empty();
@@ -187,7 +196,7 @@ impl Unit {
     }
 }
 
-/// Units for tests.
+/// Unit fixtures for tests.
 #[cfg(test)]
 pub(crate) mod testing {
     use super::Unit;

@@ -1,20 +1,22 @@
-//! In which order what is down is started: as it had been before, units and containers mixed.
+//! Groups stopped workloads into batches for restoring, so that units and containers are started in
+//! the same interleaved order as before the reboot.
 
 use jiff::Timestamp;
 
 use super::record::Record;
 
-/// What is started at once.
+/// A batch of workloads that are started together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wave {
-    /// Units, by name: systemd knows their order.
+    /// The names of units to start together. systemd orders them itself.
     Units(Vec<String>),
-    /// Containers, by their places in the record.
+    /// The indices of containers in the workload record.
     Containers(Vec<usize>),
 }
 
-/// `units` and `containers` (by their places) of the record, one wave after another. Those whose start is not
-/// known come first, units before containers.
+/// Sorts `units` and `containers` (indices into the record) by their previous start time, and
+/// groups consecutive workloads of the same kind into waves. Workloads without a known start time
+/// come first, units before containers.
 #[must_use]
 pub fn waves(record: &Record, units: &[String], containers: &[usize]) -> Vec<Wave> {
     enum One<'a> {

@@ -1,31 +1,33 @@
-//! What is at work before a node is disturbed. A backup or a deployment has often stopped something for the
-//! moment: cut off by a reboot it never starts that again, and the record would say that it did not run.
+//! Finds running jobs that an update should wait for. A backup or deployment often stops a service
+//! temporarily. If a reboot interrupted the job, the service would stay down, because the workload
+//! record would not list it as running.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::unit::{Unit, Units};
 use crate::text;
 
-/// So long after its start a job, or Compose, is waited for: some never end.
+/// How long after its start a oneshot job or a Compose command is waited for. The limit exists
+/// because some never finish.
 const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
 
-/// A command that runs now.
+/// A running Compose command that is changing containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Word by word.
+    /// The program and its arguments.
     pub command: Vec<String>,
-    /// Since when.
     pub started: Timestamp,
 }
 
-/// Sentences for what is to be waited for: services that are still starting, and, for a limited time, jobs
-/// (`oneshot` services) and deployments by Compose.
+/// Returns a message for each activity that an update should wait for: services that are still
+/// starting and, for a limited time, `oneshot` jobs and Compose deployments.
 #[must_use]
 pub fn at_work(units: &Units, deployments: &[Process], now: Timestamp) -> Vec<String> {
     let job = |what: &str, since: Timestamp| {
         let until = since.saturating_add(PATIENCE).unwrap_or(since);
         (now < until).then(|| {
-            format!("{what} is at work since {since:.0}, and waited for until {until:.0} at most")
+            let (since, until) = (text::utc(since), text::utc(until));
+            format!("{what} has been running since {since}; waiting for it until {until} at most")
         })
     };
     let unit = |unit: &Unit| match unit.since {
@@ -33,7 +35,7 @@ pub fn at_work(units: &Units, deployments: &[Process], now: Timestamp) -> Vec<St
         _ => Some(unit.state()),
     };
     let units = units.values().filter(|unit| unit.is_workload() && unit.still_starting(Some(now)));
-    // Compose has a process for itself, and often another one for Docker's command line.
+    // One deployment often has two processes: Compose itself and the Docker CLI that launched it.
     let first = deployments.iter().min_by_key(|process| process.started);
     let compose =
         first.and_then(|first| job(&text::line(&first.command.join(" "), 120), first.started));
@@ -71,7 +73,7 @@ mod tests {
         let db = "db.service is activating (start)";
         let until = |what: &str, since: &str, until: &str| {
             format!(
-                "{what} is at work since 1970-01-01T{since}Z, and waited for until 1970-01-01T{until}Z at most"
+                "{what} has been running since 1970-01-01T{since}Z; waiting for it until 1970-01-01T{until}Z at most"
             )
         };
         let compose = until("docker compose up -d", "01:00:00", "03:00:00");

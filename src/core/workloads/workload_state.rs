@@ -1,4 +1,5 @@
-//! How a recorded unit or container stands now, and what that means for restoring and verifying.
+//! Compares recorded units and containers with their current state. The result tells the restore
+//! step which workloads to start, and the verify step which problems to report.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,54 +15,54 @@ use super::{
     restore_policy::Restore,
 };
 
-/// How something that ran before stands now. The texts are whole sentences without a full stop.
+/// The current state of a recorded workload. Each message is a sentence without a final full stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WorkloadState {
-    /// As it should be.
     Fine,
-    /// Somebody else is at work on it: wait, do not start it.
+    /// systemd or the container engine is acting on the workload, or its engine is unreachable.
+    /// lockkeeper waits and does not start it.
     Coming(String),
-    /// systemd or its engine still waits for it, within the limits it has for that.
+    /// systemd or the container engine is still starting the workload, within its own timeout.
     Starting(String),
-    /// Down, and nobody is going to start it: start it.
+    /// The workload is down and nothing else will start it, so lockkeeper should.
     Down(String),
-    /// Wrong in a way that starting it does not fix.
+    /// The workload has a problem that starting it would not fix.
     Wrong(String),
-    /// It is no longer there, or switched off on purpose: worth a report, nobody's failure.
+    /// The workload was removed or stopped on purpose. This is reported, but is not a failure.
     Gone(String),
 }
 
-/// Containers by engine and name.
+/// Containers, keyed by engine and container name.
 pub type Containers = BTreeMap<(Engine, String), Container>;
 
-/// What is observed after the disturbance.
+/// A snapshot of the units and containers after an update, for comparison with the workload record.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// The recorded units, what triggers them, and everything that is failing now.
+    /// The recorded units, the units that trigger them, and all currently failing units.
     pub units: Units,
-    /// The containers of the engines that answer.
+    /// The containers of all reachable engines.
     pub containers: Containers,
-    /// Recorded containers without a name of their own, with others that run in their place.
+    /// Maps each recorded container that was replaced to the name of its replacement.
     pub followed: BTreeMap<(Engine, String), String>,
-    /// Engines that do not answer, and what they say instead.
+    /// The container engines that do not respond, with the error message for each.
     pub silent: BTreeMap<Engine, String>,
-    /// Files of recorded units that are still there.
+    /// The unit files of recorded units that still exist on disk.
     pub files: Vec<String>,
-    /// Why some of what does not run is right not to.
+    /// The legitimate reasons why workloads are not running, by workload name.
     pub ends: BTreeMap<String, End>,
-    /// What systemd and the engines said when they were asked to start something, and did not.
+    /// The errors from systemd and the container engines for failed start attempts, by workload
+    /// name.
     pub said: BTreeMap<String, String>,
-    /// Units that had failed before the disturbance already, and were not failing any more when the record was
-    /// taken.
+    /// Units that had already failed before the update, but were no longer in the failed state when
+    /// the record was taken.
     pub failed_before: Vec<String>,
-    /// From when on an engine knows what has become of its containers in this boot.
+    /// For each engine, the time in this boot from which it knows why its containers stopped.
     pub since: BTreeMap<Engine, Timestamp>,
-    /// When it was looked, to tell how long a container has been up.
+    /// When the snapshot was taken. Used to compute the uptime of containers.
     pub at: Option<Timestamp>,
 }
 
 impl Observed {
-    /// How a recorded unit stands.
     #[must_use]
     pub fn unit(&self, recorded: &RecordedUnit) -> WorkloadState {
         let name = &recorded.name;
@@ -83,8 +84,9 @@ impl Observed {
         }
     }
 
-    /// A service whose file is still there but no longer makes a unit (a generator refuses it) is
-    /// lost; one whose file was removed is not missed.
+    /// Classifies a unit that systemd no longer knows. It is broken if its file still exists, for
+    /// example because a generator rejects the file. If the file was removed, the unit is not
+    /// missed.
     fn not_found(&self, recorded: &RecordedUnit) -> WorkloadState {
         let RecordedUnit { name, file, .. } = recorded;
         if self.files.contains(file) {
@@ -97,7 +99,8 @@ impl Observed {
     fn down(&self, recorded: &RecordedUnit, now: &Unit) -> WorkloadState {
         let name = &now.name;
         let armed = |t: &String| self.units.get(t).is_some_and(|t| t.active == "active");
-        // Only somebody's own job may end: what the boot starts is there to run.
+        // Only a manually started unit may run to completion. A unit that starts at boot is
+        // expected to keep running.
         let right = |end: &&End| **end != End::Done || recorded.starter == Some(Starter::Nobody);
         if let Some(end) = self.ends.get(name).filter(right) {
             WorkloadState::Gone(format!("{name} {}", end.words()))
@@ -106,13 +109,13 @@ impl Observed {
                 self.with_reason(name, format!("{name} is failed ({})", now.result)),
             )
         } else if now.while_needed || now.triggered_by.iter().any(armed) {
-            WorkloadState::Fine // started when it is needed
+            WorkloadState::Fine // systemd starts the unit on demand.
         } else {
             WorkloadState::Down(self.with_reason(name, format!("{name} is not running")))
         }
     }
 
-    /// The sentence, with what was said when `name` was to be started.
+    /// Appends the error from the last attempt to start `name`, if any, to `text`.
     fn with_reason(&self, name: &str, text: String) -> String {
         match self.said.get(name) {
             Some(said) => format!("{text}: {said}"),
@@ -120,15 +123,14 @@ impl Observed {
         }
     }
 
-    /// How a recorded container stands.
     #[must_use]
     pub fn container(&self, recorded: &RecordedContainer) -> WorkloadState {
         if let Some(why) = self.silent.get(&recorded.engine) {
-            return WorkloadState::Coming(format!("{recorded} cannot be seen: {why}"));
+            return WorkloadState::Coming(format!("{recorded} cannot be inspected: {why}"));
         }
         let key = (recorded.engine, recorded.name.clone());
         if let Some(next) = self.followed.get(&key) {
-            return WorkloadState::Gone(format!("{recorded} was followed by {next}"));
+            return WorkloadState::Gone(format!("{recorded} was replaced by {next}"));
         }
         let Some(now) = self.containers.get(&key) else {
             return self.vanished(recorded);
@@ -139,7 +141,7 @@ impl Observed {
         if now.restarting {
             let (restarts, code) = (now.restarts, now.exit_code);
             return WorkloadState::Coming(format!(
-                "{recorded} waits to be restarted (exit status {code}, restarted {restarts} times by now)"
+                "{recorded} waits to be restarted (exit status {code}, restarted {restarts} times so far)"
             ));
         }
         if now.running { self.health(recorded, now) } else { self.stopped(recorded, now) }
@@ -156,7 +158,7 @@ impl Observed {
             Health::Unchecked | Health::Healthy => WorkloadState::Fine,
             Health::Unhealthy | Health::Starting if recorded.unhealthy => WorkloadState::Fine,
             _ if self.up_for(now).is_some_and(|up| now.still_starting(up)) => {
-                WorkloadState::Starting(format!("{recorded} is starting, by its health check"))
+                WorkloadState::Starting(format!("{recorded} is still starting, according to its health check"))
             }
             Health::Starting => {
                 WorkloadState::Wrong(format!("{recorded} is not yet known to be healthy{late}"))
@@ -183,11 +185,11 @@ impl Observed {
             let text = format!("{name} is {} (exit status {})", now.status, now.exit_code);
             self.with_reason(&name, text)
         } else {
-            format!("{name} does not run: {}", now.error)
+            format!("{name} is not running: {}", now.error)
         };
         match recorded.unit.as_ref().or(now.unit.as_ref()) {
             Some(unit) if recorded.anew => {
-                return WorkloadState::Gone(format!("{text}; {unit} makes another one"));
+                return WorkloadState::Gone(format!("{text}; {unit} creates a new container"));
             }
             Some(unit) => return WorkloadState::Wrong(format!("{text}; {unit} runs it")),
             None => {}
@@ -199,7 +201,8 @@ impl Observed {
         }
     }
 
-    /// Why a container that has run in this boot is right not to run any more, as far as it shows that itself.
+    /// Infers from its restart policy and exit status whether a container that ran in this boot has
+    /// stopped for a legitimate reason.
     fn end(&self, now: &Container) -> Option<End> {
         let since = self.since.get(&now.engine)?;
         let ran = now.started.is_some_and(|started| started > *since);
@@ -207,21 +210,23 @@ impl Observed {
             return None;
         }
         match (now.policy, now.exit_code) {
-            // Otherwise its engine would have started it again.
+            // With these policies, the engine would have restarted the container unless a user
+            // stopped it.
             (Policy::Always | Policy::UnlessStopped, _) => Some(End::Stopped),
             (Policy::No | Policy::OnFailure, 0) => Some(End::Done),
-            // Ended by a signal. Docker tells who has stopped what; Podman does not.
+            // The container was killed by a signal. Podman, unlike Docker, does not report manual
+            // stops, so assume one.
             (Policy::No, 137 | 143) if now.engine == Engine::Podman => Some(End::Stopped),
             (Policy::No | Policy::OnFailure, _) => None,
         }
     }
 
-    /// How long a container has been up.
     fn up_for(&self, now: &Container) -> Option<Duration> {
         Duration::try_from(self.at?.duration_since(now.started?)).ok()
     }
 
-    /// Whether a container is up, not yet healthy, and still has time to become it.
+    /// Returns whether a container is running and not yet healthy, but still within its health
+    /// timeout.
     #[must_use]
     pub fn may_become_healthy(&self, recorded: &RecordedContainer) -> bool {
         let now = self.containers.get(&(recorded.engine, recorded.name.clone()));
@@ -235,8 +240,8 @@ impl Observed {
         up.zip(limit).is_some_and(|(up, limit)| up < limit)
     }
 
-    /// What is wrong with the node: what is required and not fine, then the units that fail now and
-    /// did not before.
+    /// Returns a message for each problem that makes the node unhealthy: first the required
+    /// workloads that are not back, then the units that newly fail.
     #[must_use]
     pub fn failing(&self, record: &Record) -> Vec<String> {
         let mut failing = self.missed(record, Restore::Required);
@@ -244,7 +249,7 @@ impl Observed {
         failing
     }
 
-    /// The names of what [`Self::failing`] is about, where it is one thing.
+    /// Returns the names of the individual workloads that [`Self::failure_messages`] reports.
     #[must_use]
     pub fn missing(&self, record: &Record) -> Vec<String> {
         let required = |restore_policy: Restore| restore_policy == Restore::Required;
@@ -256,7 +261,8 @@ impl Observed {
         units.chain(containers.map(ToString::to_string)).chain(new).collect()
     }
 
-    /// What is not fine of the recorded things that are to be restored in this way.
+    /// Returns a message for each problem of the recorded workloads that have the given restore
+    /// mode.
     #[must_use]
     pub fn missed(&self, record: &Record, restore_policy: Restore) -> Vec<String> {
         let wanted = record.units.iter().filter(|u| u.restore == restore_policy);
@@ -268,14 +274,14 @@ impl Observed {
         for (engine, why) in &self.silent {
             let lost = wanted().filter(|c| c.engine == *engine).count();
             if lost > 0 {
-                missed.push(format!("{lost} container(s) of {engine} cannot be seen: {why}"));
+                missed.push(format!("{lost} {engine} container(s) cannot be inspected: {why}"));
             }
         }
         missed
     }
 }
 
-/// The sentence, when the standing is a failure of the node.
+/// Returns the message of a workload state that counts as a failure.
 fn complaint(standing: WorkloadState) -> Option<String> {
     match standing {
         WorkloadState::Fine | WorkloadState::Gone(_) | WorkloadState::Starting(_) => None,
@@ -285,13 +291,14 @@ fn complaint(standing: WorkloadState) -> Option<String> {
     }
 }
 
-/// The sentence for a unit that ends badly, and is started again by systemd.
+/// Describes a unit that has failed and is waiting for systemd to restart it.
 pub(crate) fn loops(now: &Unit) -> String {
     let Unit { name, restarts, result, .. } = now;
-    format!("{name} waits to be restarted ({result}, restarted {restarts} times by now)")
+    format!("{name} waits to be restarted ({result}, restarted {restarts} times so far)")
 }
 
-/// The sentence for a unit that fails.
+/// Describes a failing unit. The executor matches the beginning of these messages to append the
+/// unit's log output.
 pub(crate) fn fails(unit: &Unit) -> String {
     if unit.between_restarts() {
         loops(unit)
@@ -376,7 +383,7 @@ mod tests {
                     result: "exit-code".to_owned(),
                     ..base("activating", "auto-restart")
                 },
-                coming("w.service waits to be restarted (exit-code, restarted 3 times by now)"),
+                coming("w.service waits to be restarted (exit-code, restarted 3 times so far)"),
             ),
             (failed.clone(), down("w.service is failed (exit-code)")),
             (base("inactive", "dead"), down("w.service is not running")),
@@ -483,7 +490,7 @@ mod tests {
             (
                 Container { restarts: 4, exit_code: 1, ..container("restarting") },
                 coming(
-                    "container db (docker) waits to be restarted (exit status 1, restarted 4 times by now)",
+                    "container db (docker) waits to be restarted (exit status 1, restarted 4 times so far)",
                 ),
             ),
             (
@@ -545,7 +552,7 @@ mod tests {
         let patient = RecordedContainer { health_timeout_secs: Some(120), ..was() };
         assert!(seen(1119).may_become_healthy(&patient));
         assert!(!seen(1120).may_become_healthy(&patient) && !seen(1001).may_become_healthy(&was()));
-        assert!(!with(&slow).may_become_healthy(&patient), "it is not known how long it is up");
+        assert!(!with(&slow).may_become_healthy(&patient), "the uptime is unknown");
         let text = "container db (docker) is not yet known to be healthy";
         assert_eq!(seen(1119).container(&patient), wrong(text));
         let late = format!("{text} 130 s after its start (120 s at most)");
@@ -559,12 +566,12 @@ mod tests {
     fn containers_of_a_silent_engine_are_neither_fine_nor_gone() {
         let silent = BTreeMap::from([(Engine::Docker, "docker does not answer".to_owned())]);
         let now = Observed { silent, ..Observed::default() };
-        let text = "container db (docker) cannot be seen: docker does not answer";
+        let text = "container db (docker) cannot be inspected: docker does not answer";
         assert_eq!(now.container(&was()), coming(text));
         let record = Record { containers: vec![was(), was()], ..empty() };
         assert_eq!(
             now.failing(&record),
-            ["2 container(s) of docker cannot be seen: docker does not answer"]
+            ["2 docker container(s) cannot be inspected: docker does not answer"]
         );
     }
 }

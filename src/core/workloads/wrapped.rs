@@ -1,4 +1,5 @@
-//! Units that run a container by its engine's command line: which, as their commands say it.
+//! Parses `docker`, `podman` and Compose command lines, mainly to find out which container a
+//! systemd unit runs.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,11 @@ use super::{
 };
 use crate::container_images::name::is_same;
 
-/// A container by its engine and name.
+/// Identifies a container by its engine and name.
 pub type Named = (Engine, String);
 
-/// The container that `docker run --name NAME …` or `docker start NAME` is about.
+/// Returns the container that `docker run --name NAME …`, `docker create --name NAME …` or `docker
+/// start NAME` refers to.
 #[must_use]
 pub fn runs(command: &[String]) -> Option<Named> {
     let (engine, verb, rest) = split(command)?;
@@ -23,18 +25,19 @@ pub fn runs(command: &[String]) -> Option<Named> {
     Some((engine, name))
 }
 
-/// What a unit's command line says about making its container again.
+/// The options of a `docker run` or `podman run` command that matter for recreating its container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Made {
-    /// The container.
     pub named: Named,
-    /// It takes the place of one that is left (`--replace`), or leaves none behind (`--rm`).
+    /// Whether the command replaces an existing container (`--replace`) or leaves none behind
+    /// (`--rm`).
     pub clears: bool,
-    /// The engine asks the registry at each start (`--pull=always`).
+    /// Whether the engine contacts the registry at each start, as with `--pull=always`.
     pub pulls: bool,
 }
 
-/// The container that `docker run --name NAME …` makes again at each start. `docker start NAME` does not.
+/// Parses `docker run --name NAME …`, which creates a new container at each start. Returns `None`
+/// for other commands, including `docker start NAME`.
 #[must_use]
 pub(crate) fn makes(command: &[String]) -> Option<Made> {
     let (engine, verb, rest) = split(command)?;
@@ -49,15 +52,14 @@ pub(crate) fn makes(command: &[String]) -> Option<Made> {
     Some(Made { named, clears: has("--replace") || has("--rm"), pulls })
 }
 
-/// The engine, and the words after its verb, where the command makes a container at each start and does not
-/// name it.
+/// Returns the engine and the command if the command runs a new container without `--name`.
 #[must_use]
 pub(crate) fn makes_nameless(command: &[String]) -> Option<(Engine, &[String])> {
     let (engine, verb, rest) = split(command)?;
     (verb == "run" && named(rest).is_none()).then_some((engine, command))
 }
 
-/// Whether the command removes that container.
+/// Returns whether `command` is a `docker rm` or `podman rm` of `container`.
 #[must_use]
 pub fn removes(command: &[String], container: &Named) -> bool {
     split(command).is_some_and(|(engine, verb, rest)| {
@@ -65,7 +67,8 @@ pub fn removes(command: &[String], container: &Named) -> bool {
     })
 }
 
-/// Whether the command has an engine do something with the image `reference`; also where a shell is told to.
+/// Returns whether `command` invokes Docker or Podman with the image `reference`, directly or
+/// through a shell.
 #[must_use]
 pub fn uses(command: &[String], reference: &str) -> bool {
     let all = words(command);
@@ -73,7 +76,8 @@ pub fn uses(command: &[String], reference: &str) -> bool {
         && all.iter().any(|word| is_same(word, reference))
 }
 
-/// Whether the command has Compose run a project for as long as it runs itself: not with `--detach`.
+/// Returns whether `command` runs a Compose project in the foreground, that is, `up` without
+/// `--detach`.
 #[must_use]
 pub(crate) fn composes(command: &[String]) -> bool {
     let all = words(command);
@@ -82,7 +86,8 @@ pub(crate) fn composes(command: &[String]) -> bool {
     rest.contains(&"up") && !rest.iter().any(|word| matches!(*word, "-d" | "--detach"))
 }
 
-/// Whether the command has Compose change what runs, and ends when that is done.
+/// Returns whether `command` is a Compose command that starts, stops or changes containers and then
+/// exits.
 #[must_use]
 pub fn deploys(command: &[String]) -> bool {
     const CHANGES: [&str; 7] = ["up", "down", "create", "start", "stop", "restart", "rm"];
@@ -105,18 +110,19 @@ fn is_compose(word: &&str) -> bool {
     matches!(base(word), "compose" | "docker-compose" | "docker-compose-v1" | "podman-compose")
 }
 
-/// The words of a command, those for a shell among them.
+/// Splits a command into words, including the words inside an argument that is a shell script.
 fn words(command: &[String]) -> Vec<&str> {
     let split = |letter: char| letter.is_whitespace() || "'\"();&|".contains(letter);
     command.iter().flat_map(|word| word.split(split)).filter(|word| !word.is_empty()).collect()
 }
 
-/// The program's name, without its folder.
+/// Returns a program's file name without its directory.
 fn base(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word)
 }
 
-/// The engine, its verb (`container run` is `run`), and the words after it.
+/// Splits a Docker or Podman command into the engine, the subcommand and its arguments. `container
+/// run` is treated as `run`.
 fn split(command: &[String]) -> Option<(Engine, &str, &[String])> {
     let (program, rest) = command.split_first()?;
     let engine = match base(program) {
@@ -129,8 +135,11 @@ fn split(command: &[String]) -> Option<(Engine, &str, &[String])> {
     Some((engine, verb, rest))
 }
 
-/// The value of `--name`. It comes before the image, but which word that is cannot be determined: an option
-/// of the program inside is taken for ours only when ours is missing, and then no such container is there.
+/// Returns the value of the `--name` option.
+///
+/// The engine's options end at the image, but the image cannot be identified among the arguments.
+/// So a `--name` of the program inside the container is mistaken for the engine's if the engine's
+/// is absent. That is harmless, because no container of that name exists then.
 fn named(words: &[String]) -> Option<String> {
     words.iter().zip(words.iter().skip(1).map(Some).chain([None])).find_map(|(word, next)| {
         if word == "--name" {
@@ -141,7 +150,8 @@ fn named(words: &[String]) -> Option<String> {
     })
 }
 
-/// Whether its engine has made the name up: `brave_bohr`, or with a digit where that was taken.
+/// Returns whether a container name looks engine-generated, like `brave_bohr`. The engine appends a
+/// digit if the name is taken.
 #[must_use]
 pub fn is_made_up(name: &str) -> bool {
     let word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
@@ -149,8 +159,8 @@ pub fn is_made_up(name: &str) -> bool {
     name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
 }
 
-/// Containers that a unit makes again at each start without naming them (`docker run IMAGE`), with that unit:
-/// for each command the one that was started at the same time.
+/// Maps unnamed containers to the units that create them at each start (`docker run IMAGE`). Each
+/// such command is matched with the container whose start time is closest to the unit's.
 #[must_use]
 pub(crate) fn made_by(units: &[&Unit], running: &[&Container]) -> BTreeMap<Named, String> {
     let mut found = BTreeMap::new();
