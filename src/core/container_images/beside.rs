@@ -1,4 +1,5 @@
-//! Services beside the containers that are recreated: those that would follow them, and those that hold them.
+//! Finds systemd services that make it unsafe to recreate a container: services that use the same
+//! image, and services that run the container's Compose project in the foreground.
 
 use std::path::Path;
 
@@ -8,9 +9,11 @@ use crate::workloads::{
     wrapped,
 };
 
-/// A service that would start from whatever `reference` stands for then, the next time it starts: nobody would
-/// look at how it does. `known`: those that are restarted now and looked at, or that another engine's
-/// containers belong to.
+/// Returns a service that uses the image `reference` and would pick up a new image at its next
+/// start, without any health check.
+///
+/// Active services in `exempt` are ignored. These are restarted and checked as part of the update,
+/// or their containers belong to another engine.
 #[must_use]
 pub fn bystander<'a>(services: &'a Units, reference: &str, known: &[&str]) -> Option<&'a str> {
     let follows = |unit: &&Unit| {
@@ -20,8 +23,9 @@ pub fn bystander<'a>(services: &'a Units, reference: &str, known: &[&str]) -> Op
     services.values().find(follows).map(|unit| unit.name.as_str())
 }
 
-/// The running service that holds a project of Compose in the foreground: it would end, and perhaps take the
-/// project down, when somebody else recreates the project's containers.
+/// Returns the active systemd service that runs the Compose project of `compose` in the foreground.
+/// That service would exit, and might take the project down, if lockkeeper recreated the project's
+/// containers.
 #[must_use]
 pub fn holder<'a>(services: &'a Units, of: &Service) -> Option<&'a str> {
     let own = |unit: &Unit, command: &[String]| {

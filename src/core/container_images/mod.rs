@@ -1,4 +1,5 @@
-//! Newer images for running containers: which are pulled, and which containers are recreated.
+//! Decisions about container image updates: which images to pull, which containers to recreate from
+//! them, and when to roll back. The executor carries them out.
 
 pub mod beside;
 pub mod name;

@@ -1,22 +1,23 @@
-//! Names of container images.
+//! Parses and compares container image references, such as `registry.example.com/shop/web:1`.
 
 use crate::digest::hex;
 
-/// Least digits of an image id, as people write it.
+/// The number of hex digits in an abbreviated image id.
 pub(super) const SHORT_ID: usize = 12;
 
-/// A name that may stand for another image tomorrow: a repository and a tag.
+/// A mutable image reference, consisting of a repository and a tag. A registry may point it to
+/// another image at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag<'a> {
-    /// `registry.example.com/shop/web`
+    /// The repository, such as `registry.example.com/shop/web`.
     pub repository: &'a str,
-    /// `1`; `latest` where nothing is said.
+    /// The tag, which is `latest` if the reference has none.
     pub tag: &'a str,
 }
 
 impl<'a> Tag<'a> {
-    /// What a container names. `None` for what never moves or is in no registry: a digest, an image id,
-    /// an image that Podman has built.
+    /// Parses a container's image reference. Returns `None` if the reference is immutable or not in
+    /// any registry: a digest, an image id, or an image built by Podman.
     #[must_use]
     pub fn of(reference: &'a str) -> Option<Self> {
         let id = reference.len() >= SHORT_ID && reference.bytes().all(|b| b.is_ascii_hexdigit());
@@ -24,7 +25,7 @@ impl<'a> Tag<'a> {
         if fixed || reference.starts_with("localhost/") {
             return None;
         }
-        // A colon before a slash is that of a port.
+        // A colon before a slash introduces the registry's port, not a tag.
         let name = reference.rfind('/').map_or(0, |slash| slash + 1);
         let (repository, tag) = match reference[name..].find(':') {
             Some(colon) => (&reference[..name + colon], &reference[name + colon + 1..]),
@@ -33,8 +34,9 @@ impl<'a> Tag<'a> {
         (!repository.is_empty() && !tag.is_empty()).then_some(Self { repository, tag })
     }
 
-    /// Whether one of an image's digests says that it came from this repository. One that was built here
-    /// has none, and a registry may have a stranger's image under its name.
+    /// Returns whether one of an image's `digests` shows that the image was pulled from this
+    /// repository. A locally built image has no digests, and a registry may hold an unrelated image
+    /// under the same name.
     #[must_use]
     pub fn is_source(&self, digests: &[String]) -> bool {
         let from = |digest: &String| {
@@ -44,7 +46,8 @@ impl<'a> Tag<'a> {
         digests.iter().any(|digest| from(digest).unwrap_or_default())
     }
 
-    /// The tag under which the image that was pulled is kept until it is wanted.
+    /// Returns the local tag under which a pulled image is kept until it is used. The tag is a hash
+    /// of this reference.
     #[must_use]
     pub fn kept_as(&self) -> String {
         use sha2::Digest as _;
@@ -53,7 +56,8 @@ impl<'a> Tag<'a> {
     }
 }
 
-/// Whether two spellings are of one name: `web`, `web:latest` and `docker.io/library/web` are.
+/// Returns whether two image references are equivalent, like `web`, `web:latest` and
+/// `docker.io/library/web`.
 #[must_use]
 pub fn is_same(one: &str, other: &str) -> bool {
     let whole = |reference| {

@@ -1,4 +1,5 @@
-//! Images that running containers name by a tag: which of them may be pulled, and what has come of it.
+//! Groups running containers by image reference, and turns the results of pulling those images into
+//! verdicts for the administrator.
 
 use std::fmt;
 
@@ -10,17 +11,18 @@ use crate::{
     workloads::{container::Engine, record::RecordedContainer},
 };
 
-/// One name, and the running containers that were made by it.
+/// An image reference and the running containers that were created from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
-    /// As the containers name it.
+    /// The image reference, exactly as the containers spell it.
     pub reference: String,
-    /// Name and image id of each.
+    /// The name and image id of each container.
     pub containers: Vec<(String, String)>,
 }
 
 impl Named {
-    /// Groups what was seen (container, what it names, its image id), in the order of the names.
+    /// Groups (container name, image reference, image id) triples by reference, sorted by
+    /// reference.
     #[must_use]
     pub fn group(mut seen: Vec<(String, String, String)>) -> Vec<Self> {
         seen.sort_by(|a, b| (&a.1, &a.0).cmp(&(&b.1, &b.0)));
@@ -34,7 +36,7 @@ impl Named {
         all
     }
 
-    /// One of the containers of `all` that spell this name in another way.
+    /// Returns a container in `all` that uses a different spelling of the same image reference.
     #[must_use]
     pub fn spelled_otherwise<'a>(&self, all: &'a [Self]) -> Option<&'a str> {
         let otherwise = |other: &&Self| {
@@ -44,7 +46,7 @@ impl Named {
         containers.next().map(|(name, _)| name.as_str())
     }
 
-    /// The containers that run another image than `id`.
+    /// Returns the names of the containers that run an image other than `id`.
     #[must_use]
     pub fn behind(&self, id: &str) -> Vec<String> {
         let behind = self.containers.iter().filter(|(_, own)| own != id);
@@ -52,87 +54,84 @@ impl Named {
     }
 }
 
-/// What has come of pulling.
+/// The results of pulling container images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Each name that was to be pulled.
+    /// One result for each image reference that was selected for pulling.
     pub images: Vec<Image>,
-    /// Why nothing could be pulled at all.
+    /// The error that prevented pulling any image at all.
     #[serde(default)]
     pub problem: Option<String>,
 }
 
-/// What has come of one name.
+/// The result of pulling one image reference for one engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// Whose containers name it.
     pub engine: Engine,
-    /// As they do.
+    /// The image reference, exactly as the containers spell it.
     pub reference: String,
-    /// What has come of it.
     pub pull: Pull,
 }
 
-/// What has come of pulling one name.
+/// The outcome of pulling one image reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Pull {
-    /// Every container runs what the registry has.
+    /// Every container already runs the registry's current image.
     Same,
-    /// The registry has another image, which is here now.
+    /// The registry has a different image, which has now been downloaded.
     Newer {
-        /// Its id.
+        /// The id of the new image.
         id: String,
-        /// The containers that run another one.
+        /// The containers that still run another image.
         containers: Vec<Behind>,
     },
-    /// It is not known what the registry has.
-    Not {
-        /// Why not.
+    /// The image was not pulled, so it is unknown whether the registry has a newer one.
+    #[serde(rename = "not")] Not {
         why: String,
     },
 }
 
-/// A container that runs an older image than its registry has.
+/// A container that runs an older image than the one in its registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Behind {
-    /// Its name.
     pub name: String,
-    /// By what it would be recreated.
+    /// The unit or Compose project through which the container would be recreated.
     pub owner: Owner,
-    /// Whether it will be.
+    /// Whether lockkeeper will recreate the container.
     #[serde(default)]
-    pub fate: Fate,
+    #[serde(rename = "fate")] pub fate: Fate,
 }
 
-/// Whether a container is recreated.
+/// Whether lockkeeper will recreate an outdated container from the newer image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fate {
-    /// Nobody asks for it.
+    /// The configuration does not ask for the container to be recreated.
     #[default]
-    Unasked,
-    /// In the next cycle.
-    Next,
-    /// It cannot be, or must not: why not.
-    Not(String),
+    #[serde(rename = "unasked")] Unasked,
+    /// The container will be recreated in the next update cycle.
+    #[serde(rename = "next")] Next,
+    /// The container cannot or must not be recreated, for the given reason.
+    #[serde(rename = "not")] Not(String),
 }
 
-/// What a container belongs to, and so what has to be asked for another one in its place.
+/// The unit or Compose project that a container belongs to, and through which it can be recreated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Owner {
-    /// A unit of systemd.
+    /// The name of the systemd unit that runs the container.
     Unit(String),
-    /// A project of Compose.
+    /// The name of the container's Compose project.
     Project(String),
-    /// Nothing that is known here: only who has started it knows how.
+    /// The container belongs to no unit or project. Only the user who started it knows how to
+    /// recreate it.
     Nobody,
 }
 
 impl Owner {
-    /// As the record of what runs says it. A unit is asked before a project: it would bring the old
-    /// container back.
+    /// Determines a container's owner from the workload record. A unit takes precedence over a
+    /// Compose project, because the unit would otherwise bring the old container back.
     #[must_use]
     pub fn of(container: Option<&RecordedContainer>) -> Self {
         let unit = || Some(Self::Unit(container?.unit.clone()?));
@@ -145,9 +144,9 @@ impl fmt::Display for Behind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, owner, fate } = self;
         match owner {
-            Owner::Unit(unit) => write!(f, "{name} (of {unit}")?,
-            Owner::Project(project) => write!(f, "{name} (of Compose's project {project}")?,
-            Owner::Nobody => write!(f, "{name} (of no unit and no project")?,
+            Owner::Unit(unit) => write!(f, "{name} (unit {unit}")?,
+            Owner::Project(project) => write!(f, "{name} (Compose project {project}")?,
+            Owner::Nobody => write!(f, "{name} (no unit or Compose project")?,
         }
         match fate {
             Fate::Unasked => f.write_str(")"),
@@ -158,7 +157,7 @@ impl fmt::Display for Behind {
 }
 
 impl Report {
-    /// What an admin should know.
+    /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
         let (mut newer, mut not) = (Vec::new(), Vec::new());
@@ -166,7 +165,7 @@ impl Report {
             match pull {
                 Pull::Same => {}
                 Pull::Newer { id, containers } => newer.push(format!(
-                    "{reference} ({engine}) is {} now, which is pulled; {} run(s) an older one",
+                    "{reference} ({engine}): pulled the newer image {}; still using an older one: {}",
                     short(id),
                     containers.iter().map(Behind::to_string).collect::<Vec<_>>().join(", ")
                 )),
@@ -180,7 +179,7 @@ impl Report {
     }
 }
 
-/// An id as engines show it to people.
+/// Abbreviates an image id the way Docker and Podman display it.
 #[must_use]
 pub fn short(id: &str) -> &str {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
@@ -284,9 +283,9 @@ mod tests {
         let expected = [
             (
                 "images-newer",
-                "web:1 (docker) is 0123456789ab now, which is pulled; \
-                 a (of a.service; recreated in the next cycle), b (of Compose's project shop), \
-                 c (of no unit and no project; not recreated: nobody knows how) run(s) an older one",
+                "web:1 (docker): pulled the newer image 0123456789ab; still using an older one: a (unit \
+                    a.service; recreated in the next cycle), b (Compose project shop), c (no unit or Compose \
+                    project; not recreated: nobody knows how)",
             ),
             ("images-not-pulled", "x:1 (docker): connection refused; podman does not answer"),
         ];

@@ -1,4 +1,5 @@
-//! Containers that are recreated from a newer image: which may be, in which order, and what has come of it.
+//! Decides which containers may be recreated from a newer image, and in which order. Also defines
+//! the journal in which the executor tracks these changes, so that they can be rolled back.
 
 use std::path::PathBuf;
 
@@ -17,21 +18,23 @@ use crate::{
     },
 };
 
-/// Format of the stored [`Journal`].
+/// The schema version of the stored [`RecreateJournal`].
 pub const SCHEMA: u32 = 1;
 
-/// What is written down about images that are taken, and were.
+/// The persistent state of container image updates: changes in progress, pulled images and denied
+/// images.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
-    /// [`SCHEMA`].
+    /// The version of the stored format. See [`SCHEMA`].
     pub schema: u32,
-    /// The cycle that has begun with it, by when its record was taken; in that cycle nothing else is begun.
+    /// The cycle that started the current changes, identified by the time of its workload record.
+    /// No further changes are started in that cycle.
     pub cycle: Option<Timestamp>,
-    /// What that cycle changes, in the order it does.
+    /// The image changes of the current cycle, in the order in which they are applied.
     pub changes: Vec<Change>,
-    /// What was pulled last, one for each name.
+    /// The most recent pull of each image reference.
     pub pulled: Vec<Pulled>,
-    /// Images that were not healthy here, and are not taken again.
+    /// Images that were unhealthy on this machine and are not used again.
     pub denied: Vec<Denied>,
 }
 
@@ -47,131 +50,124 @@ impl Default for Journal {
     }
 }
 
-/// What a registry had by a name.
+/// The image that a registry returned for a reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulled {
-    /// Whose.
     pub engine: Engine,
-    /// The name.
     pub reference: String,
-    /// The image's id.
+    /// The id of the pulled image.
     pub id: String,
-    /// The id of the image that the name stood for, here: when it stands for another one, somebody has
-    /// pulled since.
-    pub stood_for: String,
-    /// The digest that a release has named, where it was pulled by that.
+    /// The id of the local image that the reference pointed to before the pull. If the reference
+    /// points elsewhere later, a user has pulled in the meantime.
+    #[serde(rename = "stood_for")] pub stood_for: String,
+    /// The digest that a channel release specified, if the image was pulled by digest.
     #[serde(default)]
     pub digest: Option<String>,
 }
 
-/// An image that was not healthy here.
+/// A container image that was unhealthy on this machine and is not used again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Denied {
-    /// Whose.
     pub engine: Engine,
-    /// The name it was pulled by.
+    /// The reference by which the image was pulled.
     pub reference: String,
-    /// Its id.
     pub id: String,
-    /// What was wrong.
+    /// The failure that caused the image to be denied.
     pub why: String,
 }
 
-/// A name that is moved to another image, and the containers that are recreated for it.
+/// The switch of one image reference to a new image, with the containers that are recreated for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Whose.
     pub engine: Engine,
-    /// The name.
     pub reference: String,
-    /// The id of the image that the containers ran.
+    /// The id of the image that the containers ran before the change.
     pub old: String,
-    /// The id of the one they are to run.
+    /// The id of the image that the containers run after the change.
     pub new: String,
-    /// In the order they are recreated in.
+    /// The affected containers, in the order in which they are recreated.
     pub containers: Vec<Remade>,
-    /// How far it is.
     pub step: Step,
 }
 
-/// One container, and who recreates it.
+/// A container to recreate, and the mechanism that recreates it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remade {
-    /// Its name.
     pub name: String,
-    /// Who does.
-    pub maker: Maker,
+    #[serde(rename = "maker")] pub maker: Maker,
 }
 
-/// Who recreates a container, and so takes what its name stands for then.
+/// The mechanism that recreates a container. The new container uses the image that its reference
+/// points to at that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Maker {
-    /// A unit of systemd, when it is restarted.
+    /// Restarting this systemd unit recreates the container.
     Unit(String),
-    /// Compose, for a service of a project.
+    /// Running `compose up` for this service recreates the container.
     Compose(Service),
 }
 
-/// A service of Compose, as the labels of a container say it.
+/// A Compose service, as described by the labels of one of its containers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// The project.
     pub project: String,
-    /// The service in it.
     pub service: String,
-    /// The folder that the project was brought up in.
+    /// The working directory in which the Compose project was started.
     pub directory: PathBuf,
-    /// Its files, by their whole paths.
+    /// The absolute paths of the project's Compose files.
     pub files: Vec<PathBuf>,
-    /// What Compose calls the configuration that the container was made by.
+    /// Compose's hash of the configuration that the container was created from.
     pub hash: String,
-    /// How many containers it has.
+    /// The number of containers of the service.
     pub scale: usize,
 }
 
-/// How far a change is; each is written down before what it says is begun.
+/// The progress of a container image change. Each step is written to disk before it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Step {
-    /// Nothing was done.
+    /// The change has not begun.
     Planned,
-    /// The name moves to the new image.
-    Taking,
-    /// All containers run the new image, and were healthy.
-    Taken {
-        /// Their ids, in the order of their names: another one was started by somebody else.
+    /// The reference is being switched to the new image.
+    #[serde(rename = "taking")] Taking,
+    /// All containers run the new image and were healthy.
+    #[serde(rename = "taken")] Taken {
+        /// The ids of the recreated containers, in the order of their names. A container with any
+        /// other id was not started by lockkeeper.
         ids: Vec<String>,
     },
-    /// The name moves back to the old image.
-    GoingBack {
-        /// What was wrong with the new one; none when a power cut, or a crash, has interrupted it.
+    /// The reference is being switched back to the old image.
+    #[serde(rename = "going-back")] GoingBack {
+        /// Why the new image failed. `None` if a power cut or a crash interrupted the change.
         why: Option<String>,
-        /// So often it was begun.
+        /// How many times the rollback has been started.
         #[serde(default)]
         tries: u32,
     },
-    /// The name stands for the old image, or is left as it is.
-    Back {
-        /// As in [`Step::GoingBack`].
+    /// The rollback is over: the reference points to the old image again, or the rollback was
+    /// abandoned.
+    #[serde(rename = "back")] Back {
+        /// Why the new image failed. `None` if a power cut or a crash interrupted the change.
         why: Option<String>,
-        /// Why it is not tried any more; none when it was gone back.
+        /// Why the rollback was abandoned. `None` if it succeeded.
         #[serde(default)]
-        left: Option<String>,
+        #[serde(rename = "left")] left: Option<String>,
     },
 }
 
-/// Why a container is not recreated.
+/// The reason why a container cannot be recreated from a newer image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// In words, to follow "not recreated, since".
+    /// The reason as a clause, which messages show after "not recreated:".
     pub why: String,
-    /// Whoever starts it the next time would get what the name stands for then: the name must not move.
+    /// Whether the container would pick up the reference's new image at its next start. If so, the
+    /// reference must not be switched at all.
     pub follows: bool,
 }
 
-/// What speaks against making a container of the record again, as far as the record and its unit say it.
-/// `never`: units that are not restarted.
+/// Returns why a recorded container cannot be recreated, judging by the workload record and the
+/// container's unit. `never` holds the patterns of units that must not be restarted.
 #[must_use]
 pub fn obstacle(
     of: &RecordedContainer,
@@ -181,9 +177,9 @@ pub fn obstacle(
 ) -> Option<Obstacle> {
     let own = match (&of.unit, unit) {
         (Some(name), unit) => obstacle_of_unit(of, name, unit, never),
-        (None, _) if of.compose.is_none() => Some(stays("only who has started it knows how")),
+        (None, _) if of.compose.is_none() => Some(stays("it belongs to no unit or Compose project")),
         (None, _) if of.engine == Engine::Podman => {
-            Some(stays("projects of Compose are recreated in Docker only"))
+            Some(stays("Compose projects can be recreated only with Docker"))
         }
         (None, _) => None,
     };
@@ -195,9 +191,9 @@ pub fn obstacle(
             other.engine == of.engine && other.joins.iter().any(joined)
         };
         if of.restore == Restore::No {
-            obstacle("its health does not count".to_owned())
+            obstacle("its health is not checked (restore=no)".to_owned())
         } else if of.unhealthy {
-            obstacle("it is unhealthy as it is".to_owned())
+            obstacle("it is already unhealthy".to_owned())
         } else {
             let other = record.containers.iter().find(hang_on)?;
             obstacle(format!("{} shares its namespaces or volumes", other.name))
@@ -212,22 +208,22 @@ fn obstacle_of_unit(
     never: &[String],
 ) -> Option<Obstacle> {
     let follows = |why: String| Some(Obstacle { why, follows: true });
-    let Some(unit) = unit else { return follows(format!("{name} cannot be seen")) };
+    let Some(unit) = unit else { return follows(format!("{name} cannot be inspected")) };
     let named = (of.engine, of.name.clone());
     let mut made = unit.starts.iter().filter_map(|command| wrapped::makes(command));
     let Some(made) = made.find(|made| made.named == named) else {
         let started = |command: &Vec<String>| wrapped::runs(command).as_ref() == Some(&named);
         if unit.starts.iter().any(started) {
-            return Some(stays(&format!("{name} only starts the container that is there")));
+            return Some(stays(&format!("{name} only starts an existing container")));
         }
-        return follows(format!("the command of {name} does not name it"));
+        return follows(format!("the command of {name} does not name the container"));
     };
     if any_matches(never, name) {
-        follows(format!("services.never names {name}"))
+        follows(format!("{name} is listed in services.never"))
     } else if made.pulls || unit.before.iter().flatten().any(|word| word.contains("pull")) {
-        follows(format!("{name} has it pulled at each start, so it cannot be rolled back"))
+        follows(format!("{name} pulls the image at each start, so it cannot be rolled back"))
     } else if !made.clears && !unit.ends.iter().any(|command| wrapped::removes(command, &named)) {
-        follows(format!("{name} does not remove the old one"))
+        follows(format!("{name} does not remove the old container"))
     } else {
         None
     }
@@ -237,13 +233,15 @@ fn stays(why: &str) -> Obstacle {
     Obstacle { why: why.to_owned(), follows: false }
 }
 
-/// Changes and their containers in the order these need each other, as [`Order`] says.
+/// Sorts the changes, and the containers within each change, so that dependencies come first. See
+/// [`ContainerStartOrder`].
 #[must_use]
 pub fn in_order(record: &Record, mut changes: Vec<Change>) -> Vec<Change> {
     let all = &record.containers;
     let needs = Order::of(all).needs;
     let mut places: Vec<usize> = Vec::new();
-    // Circles are opened there: each round finds one.
+    // The dependency graph has no cycles, so each iteration finds another container until all are
+    // sorted.
     while let Some(next) = (0..all.len())
         .find(|at| !places.contains(at) && needs[*at].iter().all(|need| places.contains(&need.on)))
     {
@@ -261,7 +259,7 @@ pub fn in_order(record: &Record, mut changes: Vec<Change>) -> Vec<Change> {
 }
 
 impl Change {
-    /// Whether the other one is about the same name.
+    /// Returns whether both changes concern the same image reference in the same engine.
     #[must_use]
     pub fn is_about(&self, other: &Self) -> bool {
         self.engine == other.engine && is_same(&self.reference, &other.reference)
@@ -271,21 +269,21 @@ impl Change {
 /// Whether the cycle that recreated containers has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CycleState {
-    /// It can still succeed.
+    /// The cycle can still succeed.
     Running,
-    /// It has failed, so every container is rolled back.
+    /// The cycle has failed, so every recreated container is rolled back.
     Failed,
 }
 
 impl Journal {
-    /// What is still to be rolled back.
+    /// Returns the changes whose rollback has not finished.
     #[must_use]
     pub fn left(&self) -> Vec<Change> {
         let left = |change: &&Change| matches!(change.step, Step::GoingBack { .. });
         self.changes.iter().filter(left).cloned().collect()
     }
 
-    /// Notes what was pulled, in place of what is known of that name.
+    /// Records a pull, replacing any earlier pull of the same reference.
     pub fn note_pulled(&mut self, pulled: Pulled) {
         self.forget_pulled(pulled.engine, &pulled.reference);
         self.pulled.push(pulled);
@@ -295,13 +293,13 @@ impl Journal {
         self.pulled.retain(|p| p.engine != engine || !is_same(&p.reference, reference));
     }
 
-    /// What is known of a name.
+    /// Returns the most recent pull of `reference`.
     #[must_use]
     pub fn pulled(&self, engine: Engine, reference: &str) -> Option<&Pulled> {
         self.pulled.iter().find(|p| p.engine == engine && is_same(&p.reference, reference))
     }
 
-    /// Why an image is not taken by a name again.
+    /// Returns why the image `id` is denied for `reference`, or `None` if it is allowed.
     #[must_use]
     pub fn denied(&self, engine: Engine, reference: &str, id: &str) -> Option<&str> {
         let same =
@@ -309,7 +307,8 @@ impl Journal {
         self.denied.iter().find(same).map(|denied| denied.why.as_str())
     }
 
-    /// Begins to roll back the change at a place. An image that was to blame, or may have been, is denied.
+    /// Marks the change at `index` as rolling back. If `why` is given, the new image caused or may
+    /// have caused a failure, and is denied.
     pub fn go_back(&mut self, at: usize, why: Option<String>) {
         let Some(change) = self.changes.get_mut(at) else { return };
         let Change { engine, reference, new, step, .. } = change.clone();
@@ -322,7 +321,7 @@ impl Journal {
         }
     }
 
-    /// Leaves what could not be rolled back as it is: why.
+    /// Gives up on rolling back the change at `index`, and records the reason.
     pub fn leave(&mut self, at: usize, left: String) {
         let Some(change) = self.changes.get_mut(at) else { return };
         if let Step::GoingBack { why, .. } = change.step.clone() {
@@ -330,7 +329,7 @@ impl Journal {
         }
     }
 
-    /// Ends the cycle, and forgets what was changed in it; true when there was something to forget.
+    /// Ends the cycle and clears its changes. Returns whether the journal was modified.
     pub fn settle(&mut self) -> bool {
         let changes = std::mem::take(&mut self.changes);
         for Change { engine, reference, .. } in &changes {
@@ -339,8 +338,8 @@ impl Journal {
         self.cycle.take().is_some() || !changes.is_empty()
     }
 
-    /// Sentences for names that do not stand for their old image yet, and, unless the cycle has failed
-    /// already, for images that did not do: a cycle with one fails.
+    /// Returns a message for each unfinished rollback. Unless the cycle has already failed, it also
+    /// returns one for each new image that failed, which makes the cycle fail.
     #[must_use]
     pub fn failing(&self, cycle: CycleState) -> Vec<String> {
         let sentence = |change: &Change| {
@@ -348,14 +347,14 @@ impl Journal {
             let (old, new) = (short(old), short(new));
             match step {
                 Step::GoingBack { .. } => {
-                    Some(format!("{reference} ({engine}) cannot be put back from {new} to {old}"))
+                    Some(format!("{reference} ({engine}) cannot be rolled back from {new} to {old}"))
                 }
                 Step::Back { why: Some(why), left } if cycle == CycleState::Running => {
                     let now = left.as_ref().map_or_else(
-                        || format!("it is {old} again"),
-                        |left| format!("it is left as it is, since {left}"),
+                        || format!("rolled back to {old}"),
+                        |left| format!("not rolled back, because {left}"),
                     );
-                    Some(format!("{reference} ({engine}) was {new} and did not do ({why}): {now}"))
+                    Some(format!("{reference} ({engine}): the new image {new} failed ({why}); {now}"))
                 }
                 _ => None,
             }
@@ -404,7 +403,7 @@ mod tests {
                 .map(|found| found.why)
         };
         let why =
-            Some("web.service has it pulled at each start, so it cannot be rolled back".to_owned());
+            Some("web.service pulls the image at each start, so it cannot be rolled back".to_owned());
         assert_eq!(against(&["/usr/bin/docker", "pull", "x"]), why);
         assert_eq!(against(&["/bin/sh", "-c", "docker image pull x || true"]), why);
         assert_eq!(against(&["/usr/bin/docker", "rm", "-f", "web"]), None);
@@ -422,18 +421,18 @@ mod tests {
             (
                 "docker start -a web",
                 &[][..],
-                "web.service only starts the container that is there",
+                "web.service only starts an existing container",
                 false,
             ),
-            ("docker run --name web x", &[], "web.service does not remove the old one", true),
-            ("docker run --rm x", &[], "the command of web.service does not name it", true),
+            ("docker run --name web x", &[], "web.service does not remove the old container", true),
+            ("docker run --rm x", &[], "the command of web.service does not name the container", true),
             (
                 "docker run --rm --pull=always --name web x",
                 &[],
-                "web.service has it pulled at each start, so it cannot be rolled back",
+                "web.service pulls the image at each start, so it cannot be rolled back",
                 true,
             ),
-            ("docker run --rm --name web x", &["web*"], "services.never names web.service", true),
+            ("docker run --rm --name web x", &["web*"], "web.service is listed in services.never", true),
         ];
         for (command, never, why, follows) in cases {
             let expected = Obstacle { why: why.to_owned(), follows };
@@ -449,22 +448,22 @@ mod tests {
         };
         assert_eq!(why(web(|web| web.compose = compose())), None);
         let nobody = why(web(|_| ())).unwrap();
-        assert_eq!(nobody, "only who has started it knows how");
+        assert_eq!(nobody, "it belongs to no unit or Compose project");
         let podman = why(web(|web| {
             web.compose = compose();
             web.engine = Engine::Podman;
         }));
-        assert_eq!(podman.unwrap(), "projects of Compose are recreated in Docker only");
+        assert_eq!(podman.unwrap(), "Compose projects can be recreated only with Docker");
         let ill = why(web(|web| {
             web.compose = compose();
             web.unhealthy = true;
         }));
-        assert_eq!(ill.unwrap(), "it is unhealthy as it is");
+        assert_eq!(ill.unwrap(), "it is already unhealthy");
         let left = why(web(|web| {
             web.compose = compose();
             web.restore = Restore::No;
         }));
-        assert_eq!(left.unwrap(), "its health does not count");
+        assert_eq!(left.unwrap(), "its health is not checked (restore=no)");
         let mut joined = record(&[running("web"), running("sidecar")]);
         let at = |name: &str| joined.containers.iter().position(|c| c.name == name).unwrap();
         let (own, other) = (at("web"), at("sidecar"));
@@ -513,7 +512,7 @@ mod tests {
         let mut journal = Journal { changes: vec![change("x:1", &["a"])], ..Journal::default() };
         journal.go_back(0, None);
         assert_eq!(journal.left(), journal.changes);
-        let stuck = "x:1 (docker) cannot be put back from 111111111111 to 000000000000";
+        let stuck = "x:1 (docker) cannot be rolled back from 111111111111 to 000000000000";
         assert!(journal.failing(CycleState::Failed) == [stuck] && journal.denied.is_empty());
         journal.changes[0].step = Step::Back { why: None, left: None };
         assert!(journal.failing(CycleState::Running).is_empty());
@@ -521,8 +520,7 @@ mod tests {
         journal.go_back(0, Some("again".to_owned()));
         let mut given_up = journal.clone();
         given_up.leave(0, "the old image is gone".to_owned());
-        let said = "x:1 (docker) was 111111111111 and did not do (again): \
-                    it is left as it is, since the old image is gone";
+        let said = "x:1 (docker): the new image 111111111111 failed (again); not rolled back, because the old image is gone";
         assert_eq!(
             (given_up.failing(CycleState::Running), given_up.left()),
             (vec![said.to_owned()], vec![])
@@ -531,7 +529,7 @@ mod tests {
         let denied =
             |id: &str| journal.denied(Engine::Docker, "docker.io/library/x:1", &id.repeat(64));
         assert_eq!((denied("1"), denied("2")), (Some("it is gone"), None));
-        let said = "x:1 (docker) was 111111111111 and did not do (again): it is 000000000000 again";
+        let said = "x:1 (docker): the new image 111111111111 failed (again); rolled back to 000000000000";
         assert_eq!(journal.failing(CycleState::Running), [said]);
         assert!(journal.failing(CycleState::Failed).is_empty());
         assert!(

@@ -1,37 +1,37 @@
-//! Whether a change that could not be rolled back is tried again: not where somebody has taken the matter
-//! into their own hands, and not for ever. Each try would undo what an admin has fixed.
+//! Decides whether to retry a failed rollback of a container image. Retries are limited, and stop
+//! as soon as an administrator has intervened, because another attempt would revert the manual fix.
 
 use super::recreate::{Change, Maker, Step};
 use crate::workloads::record::Record;
 
-/// So often it is tried to go back.
 pub const TRIES: u32 = 5;
 
-/// What is there of a change, after a try that did not succeed.
+/// The state of an image change's reference, containers and units after a failed rollback attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The id of the image that its name stands for.
+    /// The id of the image that the reference currently points to.
     pub stands_for: Option<String>,
-    /// Whether its old image is there.
+    /// Whether the old image still exists locally.
     pub old_is_here: bool,
-    /// Name and image id of those of its containers that there are.
+    /// The name and image id of each affected container that still exists.
     pub containers: Vec<(String, String)>,
-    /// The units that systemd has not loaded, of those that are to make its containers again.
+    /// The units that should recreate the containers but are not loaded in systemd.
     pub not_loaded: Vec<String>,
 }
 
-/// What to do next.
+/// How to proceed after a failed attempt to roll back a container image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// To go back, once more.
+    /// Attempt the rollback again now.
     Again,
-    /// Nothing now: it can neither be seen nor be done.
+    /// Wait, because the container engine is not running and nothing can be inspected or changed.
     Later,
-    /// To leave everything as it is. Why, in words.
+    /// Give up on the rollback for the given reason, and leave everything as it is.
     Leave(String),
 }
 
-/// `seen`: none when the change's engine is not at work. `record`: what ran before.
+/// Decides how to proceed with an unfinished rollback. `observed` is `None` if the container engine
+/// is not running. `record` lists the workloads that ran before the update.
 #[must_use]
 pub fn next(change: &Change, record: &Record, seen: Option<&Seen>) -> Next {
     let Some(seen) = seen else { return without_engine(change, record) };
@@ -40,30 +40,31 @@ pub fn next(change: &Change, record: &Record, seen: Option<&Seen>) -> Next {
     let other = seen.containers.iter().find(|(_, id)| !ours(id)).map(|(name, _)| name);
     let why = match (&seen.stands_for, other, seen.not_loaded.first()) {
         _ if !seen.old_is_here => "the old image is gone".to_owned(),
-        (None, ..) => "the name stands for nothing any more".to_owned(),
-        (Some(id), ..) if !ours(id) => "the name stands for a third image".to_owned(),
-        (_, Some(container), _) => format!("{container} is of a third image"),
-        (.., Some(unit)) => format!("{unit} is not loaded any more"),
+        (None, ..) => "the image name no longer refers to any image".to_owned(),
+        (Some(id), ..) if !ours(id) => "the image name now refers to neither the old nor the new image".to_owned(),
+        (_, Some(container), _) => format!("{container} uses neither the old nor the new image"),
+        (.., Some(unit)) => format!("{unit} is no longer loaded"),
         _ if matches!(step, Step::GoingBack { tries, .. } if *tries >= TRIES) => {
-            format!("it was tried {TRIES} times")
+            format!("{TRIES} attempts have failed")
         }
         _ => return Next::Again,
     };
     Next::Leave(why)
 }
 
-/// An engine that is gone for good has nothing in a later record.
+/// Waits for a stopped engine only if the workload record lists containers of that engine. An
+/// engine that was removed for good has none in later records.
 fn without_engine(change: &Change, record: &Record) -> Next {
     let engine = change.engine;
     if record.containers.iter().any(|own| own.engine == engine) {
         Next::Later
     } else {
-        Next::Leave(format!("{engine} is not there, and nothing ran in it before"))
+        Next::Leave(format!("{engine} is not running, and had no running containers before"))
     }
 }
 
 impl Change {
-    /// The units that are to make its containers again.
+    /// Returns the systemd units that recreate the containers of this change.
     #[must_use]
     pub fn units(&self) -> Vec<String> {
         let unit = |maker: &Maker| match maker {
@@ -125,7 +126,7 @@ mod tests {
         assert_eq!(after(1, |seen| seen.stands_for = Some("old".to_owned())), Next::Again);
         assert_eq!(after(1, |seen| seen.containers[0].1 = "old".to_owned()), Next::Again);
         assert_eq!(after(TRIES - 1, |seen| seen.containers.clear()), Next::Again);
-        assert_eq!(after(TRIES, |_| ()), Next::Leave("it was tried 5 times".to_owned()));
+        assert_eq!(after(TRIES, |_| ()), Next::Leave("5 attempts have failed".to_owned()));
     }
 
     #[test]
@@ -134,19 +135,19 @@ mod tests {
         let gone = after(1, |seen| seen.old_is_here = false);
         assert_eq!(gone, leave("the old image is gone"));
         let unnamed = after(1, |seen| seen.stands_for = None);
-        assert_eq!(unnamed, leave("the name stands for nothing any more"));
+        assert_eq!(unnamed, leave("the image name no longer refers to any image"));
         let moved = after(1, |seen| seen.stands_for = Some("third".to_owned()));
-        assert_eq!(moved, leave("the name stands for a third image"));
+        assert_eq!(moved, leave("the image name now refers to neither the old nor the new image"));
         let fixed = after(1, |seen| seen.containers[0].1 = "third".to_owned());
-        assert_eq!(fixed, leave("web is of a third image"));
+        assert_eq!(fixed, leave("web uses neither the old nor the new image"));
         let dropped = after(1, |seen| seen.not_loaded = vec!["web.service".to_owned()]);
-        assert_eq!(dropped, leave("web.service is not loaded any more"));
+        assert_eq!(dropped, leave("web.service is no longer loaded"));
     }
 
     #[test]
     fn an_engine_that_is_not_at_work_is_waited_for_unless_nothing_ran_in_it() {
         assert_eq!(next(&change(TRIES), &record(&["web"]), None), Next::Later);
-        let gone = Next::Leave("docker is not there, and nothing ran in it before".to_owned());
+        let gone = Next::Leave("docker is not running, and had no running containers before".to_owned());
         assert_eq!(next(&change(1), &record(&[]), None), gone);
     }
 }
