@@ -1,4 +1,5 @@
-//! Which container has which address.
+//! Finds and stops a container that occupies another container's static IP address, so that the
+//! executor can resolve the conflict after a boot.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -8,11 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{Client, error::ContainerError};
 
-/// How often one that ends is looked at.
+/// How often a container is polled while waiting for it to exit.
 const AGAIN: Duration = Duration::from_millis(200);
 
 impl Client {
-    /// The container that has the address which `name` asks for, and does with any other.
+    /// Returns the container that occupies the static IP address of the container `name`, provided
+    /// that the occupant has no static address itself.
     pub async fn holder_of_address(&self, name: &str) -> Result<Option<String>, ContainerError> {
         let own = self.look(name).await?.and_then(|answer| answer.network_settings?.networks);
         let mut places = places(name, own.unwrap_or_default());
@@ -32,8 +34,9 @@ impl Client {
 }
 
 impl Client {
-    /// Asks a container to end, and waits for that; whether it has. It is not killed; and to its engine nobody
-    /// has stopped it, as somebody has who wants it to stay down.
+    /// Sends a container its stop signal, waits up to `timeout`, and returns whether the container
+    /// has exited. Unlike [`Self::stop`], this never escalates to `SIGKILL`, and the engine does
+    /// not treat the container as manually stopped.
     pub async fn end(&self, name: &str, limit: Duration) -> Result<bool, ContainerError> {
         let deadline = Instant::now() + limit;
         let config = self.look(name).await?.and_then(|answer| answer.config);
@@ -42,7 +45,7 @@ impl Client {
         let signal = signal.as_deref().unwrap_or("SIGTERM");
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
         let asked = self.api.kill_container(name, Some(options)).await;
-        asked.map_err(self.failed(&format!("end {name}")))?;
+        asked.map_err(self.failed(&format!("terminate {name}")))?;
         loop {
             if !self.inspect(name).await?.is_some_and(|now| now.running || now.restarting) {
                 return Ok(true);

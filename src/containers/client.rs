@@ -1,4 +1,5 @@
-//! One engine over its Docker-compatible API. Podman speaks it too.
+//! A client for the Docker Engine API, which Podman also implements. It lists, inspects, starts and
+//! stops containers, and converts the responses to `lockkeeper_core` types.
 
 use std::{
     collections::HashMap,
@@ -29,16 +30,16 @@ use lockkeeper_systemd::restore_policies;
 
 use super::{error::ContainerError, foreign};
 
-/// Reading takes this long at most. Docker may be only socket-activated and has to start first.
+/// The timeout for API requests. It allows for a socket-activated Docker that has to start first.
 const READING: Duration = Duration::from_secs(30);
-/// Starting or stopping one container takes this long at most.
+/// The timeout for starting or stopping one container.
 const STARTING: Duration = Duration::from_secs(120);
 
-/// So often one that ends is looked at again, and after this long.
+/// How many more times a container is inspected while Podman reports that it is still exiting.
 const ENDING: usize = 10;
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// A connection to an engine that answers.
+/// A connection to Docker or Podman.
 #[derive(Clone, Debug)]
 pub struct Client {
     engine: Engine,
@@ -47,8 +48,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects and agrees on an API version: Debian 12's Docker speaks 1.41 at most, Docker 29
-    /// nothing below 1.44.
+    /// Connects and negotiates an API version. No fixed version works everywhere: Debian 12's
+    /// Docker supports at most 1.41, and Docker 29 requires at least 1.44.
     pub(super) async fn connect(engine: Engine, socket: &Path) -> Result<Self, ContainerError> {
         let path = socket.to_string_lossy();
         let api = Docker::connect_with_unix(&path, READING.as_secs(), API_DEFAULT_VERSION);
@@ -58,26 +59,25 @@ impl Client {
         Ok(Self { engine, socket: socket.to_owned(), api })
     }
 
-    /// Whose client it is.
     #[must_use]
     pub const fn engine(&self) -> Engine {
         self.engine
     }
 
-    /// Where it was connected to.
+    /// Returns the path of the socket that this client is connected to.
     #[must_use]
     pub fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// The running containers.
     pub async fn running(&self) -> Result<Vec<Container>, ContainerError> {
         let rows = self.list(&["running"]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
         self.inspect_all(&ids).await
     }
 
-    /// Notes which of these running containers share a namespace with one that is gone.
+    /// Sets `missing_namespace_owner` on each running container that shares a namespace with a
+    /// removed container.
     pub(super) async fn note_lacks(&self, running: &mut [Container]) -> Result<(), ContainerError> {
         let known: Vec<String> = running.iter().map(|container| container.id.clone()).collect();
         for container in running {
@@ -90,9 +90,10 @@ impl Client {
         Ok(())
     }
 
-    /// The containers that are there and do not run.
+    /// Lists the containers that exist but are not running.
     pub async fn stopped(&self) -> Result<Vec<Stopped>, ContainerError> {
-        // An engine runs a paused one after a boot, too.
+        // Paused containers count as stopped, because an engine may also run them again after a
+        // boot.
         let rows = self.list(&["created", "exited", "paused"]).await?;
         let names = rows.into_iter().filter_map(|row| row.names?.into_iter().next());
         let engine = self.engine;
@@ -115,12 +116,13 @@ impl Client {
         }
     }
 
-    /// One container, by name or id; `None` when there is none.
+    /// Inspects a container by name or id. Returns `None` if the container does not exist.
     pub async fn inspect(&self, name: &str) -> Result<Option<Container>, ContainerError> {
         Ok(self.look(name).await?.map(|answer| container(self.engine, answer)))
     }
 
-    /// What the engine says of a container, by name or id; `None` when there is none.
+    /// Returns the engine's raw inspect response for a container name or id, or `None` if the
+    /// container does not exist.
     pub(super) async fn look(
         &self,
         name: &str,
@@ -136,7 +138,8 @@ impl Client {
                     let (answer, ending) = foreign::inspect(&self.socket, name)
                         .await
                         .ok_or_else(|| self.failed(&format!("inspect {name}"))(error))?;
-                    // It will have ended in a moment; with some versions it never says so.
+                    // The container is about to exit, but some Podman versions never report that,
+                    // so the polling is limited.
                     if !ending || looks == ENDING {
                         return Ok(Some(answer));
                     }
@@ -148,8 +151,9 @@ impl Client {
         }
     }
 
-    /// Those of these containers that there are. The first that cannot be seen ends it: an engine that
-    /// hangs would be waited for once for each of them, and what it runs is not known either way.
+    /// Inspects the named containers, skipping those that do not exist. Stops at the first error,
+    /// because a hung engine would otherwise time out once per container, and the result would be
+    /// incomplete anyway.
     pub async fn inspect_all(&self, names: &[&str]) -> Result<Vec<Container>, ContainerError> {
         let mut found = Vec::new();
         for name in names {
@@ -158,19 +162,20 @@ impl Client {
         Ok(found)
     }
 
-    /// Starts a container that exists; one that runs already is left alone.
+    /// Starts an existing container. Does nothing if the container is already running.
     pub async fn start(&self, name: &str) -> Result<(), ContainerError> {
         let api = self.api.clone().with_timeout(STARTING);
         api.start_container(name, None).await.map_err(self.failed(&format!("start {name}")))
     }
 
-    /// Stops a container, in the time it is given for that; one that does not run is left alone.
+    /// Stops a container, allowing it its configured stop timeout. Does nothing if the container is
+    /// not running.
     pub async fn stop(&self, name: &str) -> Result<(), ContainerError> {
         let api = self.api.clone().with_timeout(STARTING);
         api.stop_container(name, None).await.map_err(self.failed(&format!("stop {name}")))
     }
 
-    /// Removes a container that does not run. Its volumes stay.
+    /// Removes a stopped container, but keeps its volumes.
     pub async fn remove(&self, name: &str) -> Result<(), ContainerError> {
         let options = RemoveContainerOptionsBuilder::new().force(false).v(false).build();
         let removed = self.api.remove_container(name, Some(options)).await;
@@ -184,7 +189,7 @@ impl Client {
 }
 
 impl ContainerError {
-    /// What the engine itself said, if it did.
+    /// Returns the engine's own error message if there is one, and otherwise the full error chain.
     #[must_use]
     pub fn said(&self) -> String {
         match self {
@@ -196,7 +201,7 @@ impl ContainerError {
     }
 }
 
-/// The engine's answer in our words.
+/// Converts the engine's inspect response to a [`Container`].
 fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
     let state = answer.state.unwrap_or_default();
     let config = answer.config.unwrap_or_default();
@@ -208,7 +213,7 @@ fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
     let (start_period, starting_for) = patience(config.healthcheck.as_ref());
     let words = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let network = host.network_mode.as_deref().unwrap_or_default();
-    // What never ended has the year 1.
+    // Engines report the year 1 as the finish time of a container that has never exited.
     let moment = |text: Option<String>| {
         text.and_then(|text| text.parse::<Timestamp>().ok()).filter(|at| at.as_second() > 0)
     };
@@ -239,7 +244,7 @@ fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
         created: answer.created.and_then(|text| text.parse::<Timestamp>().ok()),
         exit_code: state.exit_code.unwrap_or_default(),
         error: match state.error {
-            _ if state.oom_killed == Some(true) => "it was out of memory".to_owned(),
+            _ if state.oom_killed == Some(true) => "it ran out of memory".to_owned(),
             error => error.unwrap_or_default(),
         },
         restarts: answer.restart_count.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
@@ -248,7 +253,7 @@ fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
     }
 }
 
-/// Where it listens on the machine's own addresses.
+/// Returns the host ports that a container publishes, or `any` if it uses the host network.
 fn ports(host: &HostConfig) -> Vec<String> {
     if host.network_mode.as_deref() == Some("host") {
         return vec!["any".to_owned()];
@@ -264,8 +269,9 @@ fn ports(host: &HostConfig) -> Vec<String> {
     ports
 }
 
-/// How long after its start a container's failed checks do not count, and how long it may take until
-/// its engine knows whether it is healthy. What is not said is as both engines have it.
+/// Returns the start period of a container's health check, and the longest time that the engine may
+/// need to determine the container's health. Unset values get the defaults that Docker and Podman
+/// share.
 fn patience(check: Option<&HealthConfig>) -> (Duration, Duration) {
     let said = |nanos: Option<i64>| nanos.and_then(|nanos| u64::try_from(nanos).ok());
     let time = |nanos, default| match said(nanos) {
@@ -277,24 +283,25 @@ fn patience(check: Option<&HealthConfig>) -> (Duration, Duration) {
     let tries = u32::try_from(tries).unwrap_or(u32::MAX);
     let once = time(check.interval, 30).saturating_add(time(check.timeout, 30));
     let start_period = time(check.start_period, 0);
-    // One may have begun just before the period ended.
+    // Allow for one extra check, which may have begun just before the start period ended.
     let checks = once.saturating_mul(tries.saturating_add(1));
     (start_period, start_period.saturating_add(checks))
 }
 
-/// Engines put a slash before a name.
+/// Strips the slash that engines put in front of container names.
 fn without_slash(name: &str) -> String {
     name.trim_start_matches('/').to_owned()
 }
 
-/// Compose and podman-compose use the same labels; older ones do not say what depends on what.
+/// Reads a container's Compose labels. Compose and podman-compose use the same labels, but older
+/// versions omit `depends_on`.
 fn compose(labels: &HashMap<String, String>) -> Option<Compose> {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
     Some(Compose::new(label("project")?, label("service")?, label("depends_on")))
 }
 
-/// The containers that must be there before it: whose namespaces it shares, whose volumes it takes,
-/// and those it is linked to.
+/// Returns the containers that must exist before this container starts, because it shares their
+/// namespaces, uses their volumes or is linked to them.
 fn joins(host: &HostConfig) -> Vec<String> {
     let modes = [&host.network_mode, &host.ipc_mode, &host.pid_mode];
     let shared = modes.into_iter().filter_map(|mode| mode.as_deref()?.strip_prefix("container:"));
@@ -333,7 +340,7 @@ mod tests {
 
     use super::*;
 
-    /// What an engine says about a container, as far as it matters here.
+    /// Parses an abbreviated JSON inspect response into a [`Container`].
     fn inspected(text: &str) -> Container {
         container(Engine::Docker, serde_json::from_str(text).unwrap())
     }
@@ -387,7 +394,8 @@ mod tests {
         let client = Client::connect(Engine::Podman, &socket).await.unwrap();
         let seen = client.inspect("web").await.unwrap().unwrap();
         assert_eq!((seen.status.as_str(), seen.exit_code), ("exited", 7));
-        // Each look that Docker's client cannot read is made a second time.
+        // Each inspect request whose response bollard cannot parse is repeated through the Podman
+        // fallback.
         assert_eq!(asked.lock().unwrap().iter().filter(|line| line.contains("/web/")).count(), 5);
     }
 

@@ -1,4 +1,5 @@
-//! Services of Compose: by which files a container was made, and having it recreated by them.
+//! Recreates the containers of a Compose service by running Compose in a transient unit. Before
+//! that, it verifies that only root can write the project's files.
 
 use std::{
     collections::HashMap,
@@ -17,33 +18,33 @@ use zbus::Connection;
 
 use super::{Client, error::ContainerError};
 
-/// Where Docker looks for its own `compose`.
+/// The paths at which Docker searches for its `compose` plugin.
 const PLUGINS: [&str; 4] = [
     "/usr/local/lib/docker/cli-plugins/docker-compose",
     "/usr/local/libexec/docker/cli-plugins/docker-compose",
     "/usr/lib/docker/cli-plugins/docker-compose",
     "/usr/libexec/docker/cli-plugins/docker-compose",
 ];
-/// Where Compose is as a program of its own.
+/// The paths of the standalone `docker-compose` program.
 const ALONE: [&str; 2] = ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
-/// The plugin is run by it.
+/// The Docker CLI, which runs the Compose plugin.
 const DOCKER: &str = "/usr/bin/docker";
-/// How long Compose may take to read its files.
+/// The timeout for Compose commands that only read the project's files.
 const READING: Duration = Duration::from_secs(60);
-/// How long it may take to stop a container and to start another one.
+/// The timeout for `compose up`, which stops the old container and starts a new one.
 const MAKING: Duration = Duration::from_secs(300);
 
 /// Why Compose cannot recreate a service.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ComposeError {
-    #[error("there is no Compose here")]
+    #[error("Compose is not installed")]
     NotInstalled,
-    #[error("its project or service has an unusual name")]
+    #[error("its Compose project or service name contains unsupported characters")]
     BadName,
-    #[error("its files are not in {}", .0.display())]
+    #[error("none of its Compose files is in the project directory {}", .0.display())]
     Elsewhere(PathBuf),
-    #[error("{} cannot be read or refers to other files, and who may write those is not looked at", .0.display())]
+    #[error("{} cannot be read, or refers to other files whose permissions lockkeeper does not check", .0.display())]
     Includes(PathBuf),
     #[error(transparent)]
     Untrusted(#[from] Untrusted),
@@ -51,22 +52,23 @@ pub enum ComposeError {
     Run(#[from] OneshotError),
     #[error("Compose {0}")]
     Failed(scripts::Complaint),
-    #[error("Compose does not say what it would be made by")]
+    #[error("Compose did not report a configuration hash for the service")]
     NoHash,
-    #[error("its files, or their variables, are not those it was made by")]
+    #[error("its Compose files or variables differ from those that it was created with")]
     Changed,
 }
 
-/// The Compose that is there.
+/// The installed variant of Compose, with the path of the program to run.
 enum Program {
-    /// A part of Docker's own client.
+    /// The `docker compose` plugin, which is run through the Docker CLI.
     Plugin(PathBuf),
-    /// A program of its own.
+    /// The standalone `docker-compose` program.
     Alone(PathBuf),
 }
 
 impl Client {
-    /// The service that a container was made for; `None` when its labels do not say it all.
+    /// Returns the Compose service that a container belongs to, or `None` if a required label is
+    /// missing.
     pub async fn service(
         &self,
         container: &str,
@@ -81,7 +83,7 @@ impl Client {
 fn of_labels(labels: &HashMap<String, String>, scale: usize) -> Option<Service> {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
     let directory = PathBuf::from(label("project.working_dir")?);
-    // Older ones have them as they were given.
+    // Older Compose versions store the file paths as they were typed, so they may be relative.
     let files = label("project.config_files")?;
     let files = files.split(',').map(|file| directory.join(file)).collect();
     Some(Service {
@@ -94,8 +96,9 @@ fn of_labels(labels: &HashMap<String, String>, scale: usize) -> Option<Service> 
     })
 }
 
-/// Whether a container of the service would be made by the very configuration it was made by. Otherwise:
-/// why not. Its files may have been changed since, or it was brought up with other variables.
+/// Verifies that Compose would recreate the service with the configuration that it was originally
+/// created with. This fails if the files have changed since, or if the project was started with
+/// different variables.
 pub async fn would_be_the_same(
     bus: &Connection,
     client: &Client,
@@ -111,12 +114,12 @@ pub async fn would_be_the_same(
     }
 }
 
-/// Has the containers of a service recreated, where they would be others now; nothing else of the project
-/// is touched, and nothing is pulled or built.
+/// Recreates the containers of a Compose service if they are out of date. Other services of the
+/// project are not touched, and no image is pulled or built.
 pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), ComposeError> {
     let scale = format!("{}={}", of.service, of.scale);
     let mut words = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
-    // The first Compose never pulls what is here, and does not know the option.
+    // Compose 1 has no `--pull` option, and never pulls an image that exists locally.
     let version = run(bus, client, of, &["version", "--short"], READING).await?;
     if !version.trim().trim_start_matches('v').starts_with("1.") {
         words.extend(["--pull", "never"]);
@@ -125,7 +128,8 @@ pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), C
     run(bus, client, of, &words, MAKING).await.map(drop)
 }
 
-/// Runs Compose on the service's project, by files that only root can change. Answers with what it said.
+/// Runs Compose on the service's project and returns its output. Refuses to run unless only root
+/// can modify the project's files.
 async fn run(
     bus: &Connection,
     client: &Client,
@@ -147,10 +151,11 @@ async fn run(
     arguments.extend(words);
     let order = Order {
         unit: &format!("lockkeeper-compose-{}-{}.service", of.project, of.service),
-        description: &format!("Compose's project {}, for lockkeeper", of.project),
+        description: &format!("lockkeeper: Compose project {}", of.project),
         program: &program,
         arguments: &arguments,
-        // Whatever Docker's client is set to: this is the engine whose containers were looked at.
+        // Override the Docker CLI's configuration, so that Compose uses the engine whose containers
+        // were inspected.
         environment: &[&format!("DOCKER_HOST=unix://{}", client.socket().display())],
         input: &[],
         limit,
@@ -162,7 +167,8 @@ async fn run(
     }
 }
 
-/// Whether what Compose would read first is root's alone: its files, and the variables beside them.
+/// Verifies that only root can modify the project's Compose files and its `.env` file, and that the
+/// Compose files refer to no others.
 fn check(root: &Path, of: &Service) -> Result<(), ComposeError> {
     let plain = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -171,12 +177,13 @@ fn check(root: &Path, of: &Service) -> Result<(), ComposeError> {
     if !plain(&of.project) || !plain(&of.service) {
         return Err(ComposeError::BadName);
     }
-    // Then each folder on the way to it is looked at with the files.
+    // Require a Compose file directly in the project directory, so that checking the file also
+    // checks that directory and its parents.
     if !of.files.iter().any(|file| file.parent() == Some(&of.directory)) {
         return Err(ComposeError::Elsewhere(of.directory.clone()));
     }
     let variables = of.directory.join(".env");
-    // Also a link that leads nowhere.
+    // A dangling `.env` symlink must be checked too.
     let variables = variables.symlink_metadata().is_ok().then_some(&variables);
     for file in of.files.iter().chain(variables) {
         trusted_file(root, file)?;
@@ -187,8 +194,8 @@ fn check(root: &Path, of: &Service) -> Result<(), ComposeError> {
     }
 }
 
-/// Whether what a project's file says of its services is all in it: it neither includes another one nor
-/// extends services of another one. What may be such a key counts as one.
+/// Returns whether a Compose file neither includes another file nor extends services from another
+/// file. The test is textual and conservative: anything that looks like such a key counts.
 fn is_whole(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n");
@@ -270,8 +277,8 @@ mod tests {
             Service { directory: dir.path().to_owned(), files: vec![file], ..service.clone() };
         assert!(refused(open).contains("can be written by others"));
         let elsewhere = Service { files: vec!["/etc/shop.yml".into()], ..service.clone() };
-        assert_eq!(refused(elsewhere), "its files are not in /srv/shop");
+        assert_eq!(refused(elsewhere), "none of its Compose files is in the project directory /srv/shop");
         let odd = Service { service: "-x".to_owned(), ..service };
-        assert_eq!(refused(odd), "its project or service has an unusual name");
+        assert_eq!(refused(odd), "its Compose project or service name contains unsupported characters");
     }
 }

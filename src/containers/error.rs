@@ -1,54 +1,48 @@
-//! Why a container engine did not do what it was asked.
+//! The error type for requests to Docker and Podman.
 
 use std::path::PathBuf;
 
 use lockkeeper_core::workloads::record::Engine;
 use lockkeeper_systemd::SystemdError;
 
-/// An engine did not do what was asked.
+/// A failure to reach or use a container engine.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainerError {
-    /// It is installed and at work, and does not answer.
+    /// The engine is installed and active, but does not respond.
     #[error("{engine} does not answer")]
     Silent {
-        /// Which.
         engine: Engine,
-        /// Why.
         source: bollard::errors::Error,
     },
-    /// It does not work, and says why.
+    /// The engine is broken, and has reported the cause itself.
     #[error("{engine} does not work: {why}")]
     Broken {
-        /// Which.
         engine: Engine,
-        /// Its words.
+        /// The engine's own error message.
         why: String,
     },
-    /// It is at work and has no socket where it ought to be.
+    /// The engine's unit is active, but its socket does not exist.
     #[error("{engine} is active, but there is no socket at {}", path.display())]
     NoSocket {
-        /// Which.
         engine: Engine,
-        /// Where it was looked for.
+        /// The path at which the socket was expected.
         path: PathBuf,
     },
-    /// Podman's socket unit could not be started.
+    /// `podman.socket` could not be started.
     #[error("podman.socket cannot be started: {why}")]
     NotOpened {
-        /// What systemd said.
+        /// The result of systemd's start job.
         why: String,
     },
-    /// It answered with an error.
+    /// An API request to the engine failed.
     #[error("{engine} cannot {what}")]
     Request {
-        /// Which.
         engine: Engine,
-        /// What was asked for.
+        /// The operation that failed, such as `start web`.
         what: String,
-        /// What it said.
         source: bollard::errors::Error,
     },
-    /// systemd could not be asked about the engine's units.
+    /// Querying or starting the engine's systemd units failed.
     #[error(transparent)]
     Systemd(#[from] SystemdError),
 }

@@ -1,4 +1,5 @@
-//! What an engine remembers of its containers: which were started, stopped and removed.
+//! Reads a container engine's event log, to find out which containers were started, stopped or
+//! removed.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,12 +18,12 @@ use tracing::debug;
 
 use super::Client;
 
-/// Reading takes this long at most.
 const READING: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// What has become of its containers between these times, the oldest first. Docker remembers the last 256
-    /// events since it was started; what cannot be read tells nothing.
+    /// Returns the container events between `since` and `until`, oldest first. Docker keeps only
+    /// the last 256 events since its own start. After an error or a timeout, the events read so far
+    /// are returned.
     pub async fn notes(&self, since: Timestamp, until: Timestamp) -> Vec<Note> {
         let filters = HashMap::from([
             ("type", vec!["container"]),
@@ -40,7 +41,7 @@ impl Client {
             match timeout_at(deadline, events.next()).await {
                 Ok(Some(Ok(event))) => notes.extend(note(self.engine(), event)),
                 Ok(Some(Err(error))) => {
-                    debug!("{} says no more of its events: {}", self.engine(), chain(&error));
+                    debug!("cannot read further events from {}: {}", self.engine(), chain(&error));
                     return notes;
                 }
                 Ok(None) | Err(_) => return notes,

@@ -1,4 +1,5 @@
-//! An engine on a socket, for tests: what it answers is up to them, and what it was asked can be read.
+//! A fake container engine on a Unix socket, for tests. Each test supplies the responses and can
+//! inspect the requests.
 
 use std::{
     io::{Read as _, Write as _},
@@ -8,13 +9,14 @@ use std::{
     thread,
 };
 
-/// The first lines of all requests so far.
+/// The request line of every HTTP request that the fake engine has received.
 pub type Asked = Arc<Mutex<Vec<String>>>;
 
-/// What is said to a request, by its first line: status and body, or, with none, nothing ever.
+/// Maps an HTTP request line to a status code and a body. `None` makes the fake engine hang without
+/// responding.
 pub type Answer = fn(&str) -> Option<(u16, &'static str)>;
 
-/// Answers at `socket` for as long as the test lives.
+/// Serves requests on `socket` in a background thread until the test process exits.
 pub fn serve(socket: &Path, answer: Answer) -> Asked {
     let (listener, asked) = (UnixListener::bind(socket).unwrap(), Asked::default());
     let log = Arc::clone(&asked);

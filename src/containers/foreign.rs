@@ -1,4 +1,5 @@
-//! Fallback for Podman's responses with states that Docker's API does not have, which bollard refuses to parse.
+//! A fallback for Podman responses that bollard refuses to parse, because they contain states that
+//! Docker's API does not have. It repeats the request and translates those states.
 
 use std::{io, path::Path, time::Duration};
 
@@ -10,12 +11,11 @@ use tokio::{
     time::timeout,
 };
 
-/// An answer takes this long at most.
 const ANSWER: Duration = Duration::from_secs(30);
-/// No answer is longer.
 const LONGEST: u64 = 16 << 20;
 
-/// A container in Docker's words, and whether it is just ending; `None` when there is no such answer.
+/// Inspects a container and translates Podman's states to Docker's. Also returns whether the
+/// container is still exiting. Returns `None` if the request or the parsing fails.
 pub(super) async fn inspect(socket: &Path, name: &str) -> Option<(ContainerInspectResponse, bool)> {
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
     if !name.chars().all(plain) {
@@ -26,7 +26,8 @@ pub(super) async fn inspect(socket: &Path, name: &str) -> Option<(ContainerInspe
     translate(serde_json::from_slice(&body).ok()?)
 }
 
-/// The containers that match `filters`, in Docker's terms; `None` if that fails, too.
+/// Lists the containers that match `filters`, and translates Podman's states to Docker's. Returns
+/// `None` if the request or the parsing fails.
 pub(super) async fn list(socket: &Path, filters: &Value) -> Option<Vec<ContainerSummary>> {
     let query = url::form_urlencoded::Serializer::new(String::new())
         .extend_pairs([("all", "true"), ("filters", &filters.to_string())])
@@ -40,7 +41,7 @@ pub(super) async fn list(socket: &Path, filters: &Value) -> Option<Vec<Container
     serde_json::from_value(rows.into()).ok()
 }
 
-/// By HTTP/1.0, in which nothing comes in pieces.
+/// Sends a GET request and returns the response body. Uses HTTP/1.0 to avoid chunked encoding.
 async fn get(socket: &Path, path: &str) -> io::Result<Vec<u8>> {
     let mut stream = UnixStream::connect(socket).await?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: engine\r\n\r\n").as_bytes()).await?;
@@ -69,7 +70,8 @@ fn translate(mut answer: Value) -> Option<(ContainerInspectResponse, bool)> {
     Some((serde_json::from_value(answer).ok()?, ending))
 }
 
-/// Replaces Podman's own words in the container state at `object[key]`, and in the health beside it.
+/// Replaces Podman-specific values with Docker's, in the container state at `object[key]` and in
+/// the health status next to it.
 fn translate_states(object: &mut Value, key: &str) {
     if let Some(state) = object.get_mut(key) {
         match state.as_str() {
@@ -78,7 +80,8 @@ fn translate_states(object: &mut Value, key: &str) {
             _ => {}
         }
     }
-    // With "reset", "stopped" or a future word, no check has given a result for this run.
+    // A health status of "reset", "stopped" or any future value means that no check has produced a
+    // result for this run.
     let known = ["", "none", "starting", "healthy", "unhealthy"];
     if let Some(health) = object.pointer_mut("/Health/Status")
         && health.as_str().is_some_and(|word| !known.contains(&word))

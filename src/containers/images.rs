@@ -1,4 +1,5 @@
-//! Images: those that running containers name, pulled, and tagged.
+//! Image operations of a container engine: listing the images that running containers use, and
+//! inspecting, pulling and tagging images.
 
 use std::time::Duration;
 
@@ -12,20 +13,21 @@ use tokio::time::timeout;
 
 use super::{Client, error::ContainerError};
 
-/// A registry that says nothing for so long is given up.
+/// A pull is aborted if it reports no progress for this long.
 const SILENCE: Duration = Duration::from_secs(300);
 
-/// An image that is here.
+/// An image in the engine's local store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Here {
-    /// Its id, without the digest's name.
+    /// The image id, without the `sha256:` prefix.
     pub id: String,
-    /// Where it came from: `repository@digest`.
+    /// The registry digests that the image was pulled from, each as `repository@digest`.
     pub digests: Vec<String>,
 }
 
 impl Client {
-    /// What the running containers name, and which image each of them runs.
+    /// Lists the image references of the running containers, with the id of the image that each
+    /// container runs.
     pub async fn named(&self) -> Result<Vec<Named>, ContainerError> {
         let mut seen = Vec::new();
         for id in self.list(&["running"]).await?.into_iter().filter_map(|row| row.id) {
@@ -39,7 +41,7 @@ impl Client {
         Ok(Named::group(seen))
     }
 
-    /// The image that a name stands for; `None` when there is none.
+    /// Returns the local image that `reference` points to, or `None` if there is none.
     pub async fn image(&self, reference: &str) -> Result<Option<Here>, ContainerError> {
         match self.api.inspect_image(reference).await {
             Ok(image) => Ok(image
@@ -50,12 +52,13 @@ impl Client {
         }
     }
 
-    /// The id of the image that a container runs; `None` when there is no such container.
+    /// Returns the id of the image that a container runs, or `None` if the container does not
+    /// exist.
     pub async fn image_of(&self, container: &str) -> Result<Option<String>, ContainerError> {
         Ok(self.look(container).await?.and_then(|answer| answer.image.as_deref().map(bare)))
     }
 
-    /// Pulls what a registry has by a name, which stands for that then.
+    /// Pulls `tag` from its registry. Afterwards the local tag points to the pulled image.
     pub async fn pull(&self, tag: &Tag<'_>) -> Result<(), ContainerError> {
         let options = CreateImageOptionsBuilder::new().from_image(tag.repository).tag(tag.tag);
         let api = self.api.clone().with_timeout(SILENCE);
@@ -71,7 +74,7 @@ impl Client {
         }
     }
 
-    /// Has a name stand for an image that is here.
+    /// Points `tag` to the local image `id`.
     pub async fn tag(&self, id: &str, tag: &Tag<'_>) -> Result<(), ContainerError> {
         let options = TagImageOptionsBuilder::new().repo(tag.repository).tag(tag.tag).build();
         let what = format!("tag {id} as {}:{}", tag.repository, tag.tag);
@@ -79,7 +82,7 @@ impl Client {
     }
 }
 
-/// Podman shows an id with the digest's name in one place, and without it in another.
+/// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
 fn bare(id: &str) -> String {
     id.strip_prefix("sha256:").unwrap_or(id).to_owned()
 }

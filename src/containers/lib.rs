@@ -1,8 +1,9 @@
-//! Docker and Podman, over their local sockets: finds the engines of the system or of a user, lists and controls
-//! containers and images, and recreates services with [`compose`].
+//! Talks to Docker and Podman over their local sockets. This crate finds the engines of the system
+//! or of a user, lists and controls containers and images, and recreates Compose services with
+//! [`compose`].
 //!
-//! An engine that is not installed is simply not there. One that is installed and at work but does
-//! not answer is an error: what runs in it is not known.
+//! An engine that is not installed is skipped. An engine that is active but does not respond is an
+//! error, because its running containers are then unknown.
 
 use std::{
     collections::BTreeMap,
@@ -34,28 +35,27 @@ mod images;
 mod podman;
 
 const PODMAN_SOCKET: &str = "podman.socket";
-/// How long systemd may take to open Podman's socket.
+/// How long systemd may take to start `podman.socket`.
 const OPENING: Duration = Duration::from_secs(30);
 
-/// The containers of every engine that is at work.
+/// The containers of all active engines.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// Those that run.
     pub running: Vec<Container>,
-    /// Those that do not.
     pub stopped: Vec<Stopped>,
-    /// Sentences for engines that do not work, and of which nothing runs.
+    /// Warnings about broken engines that were skipped because none of their containers is running.
     pub without: Vec<String>,
 }
 
-/// Whether `user` can control the system's container engines: root, and users who may write to their sockets.
+/// Returns whether `user` can control the system's container engines. That is true for root, and
+/// for users who can write to an engine's socket.
 #[must_use]
 pub fn has_engine_access(user: &Credentials) -> bool {
     let sockets = ["/run/docker.sock", "/run/podman/podman.sock"];
     user.uid == 0 || sockets.iter().any(|socket| user.may_write(Path::new(socket)))
 }
 
-/// All containers.
+/// Lists the running and stopped containers of all active engines.
 pub async fn all(systemd: &Systemd) -> Result<Found, ContainerError> {
     let (clients, without) = usable(systemd).await?;
     let mut found = Found { without, ..Found::default() };
@@ -68,7 +68,8 @@ pub async fn all(systemd: &Systemd) -> Result<Found, ContainerError> {
     Ok(found)
 }
 
-/// A client of every engine that is at work.
+/// Connects to every active container engine, and logs a warning for each broken engine that is
+/// skipped.
 pub async fn at_work(systemd: &Systemd) -> Result<Vec<Client>, ContainerError> {
     let (clients, without) = usable(systemd).await?;
     for sentence in without {
@@ -84,19 +85,19 @@ async fn usable(systemd: &Systemd) -> Result<(Vec<Client>, Vec<String>), Contain
     }
     match podman(systemd).await {
         Ok(client) => clients.extend(client),
-        // It has no daemon: where nothing of it runs, nothing is lost without it.
+        // Podman has no daemon, so it is safe to skip if none of its containers is running.
         Err(error) if !podman::may_run().unwrap_or(true) => {
             let why = chain(&error);
             without
-                .push(format!("{why}; none of its containers runs, and updates go on without it"));
+                .push(format!("{why}; none of its containers is running, so updates continue without it"));
         }
         Err(error) => return Err(error),
     }
     Ok((clients, without))
 }
 
-/// Where nothing of it runs it is asked first how it is: to wake one that is broken takes long, and leaves a
-/// failed service behind.
+/// Connects to Podman. If no Podman container is running, checks `podman info` first, because
+/// activating a broken Podman through its socket is slow and leaves a failed service behind.
 async fn podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
     let engine = Engine::Podman;
     let is_there = systemd.unit(PODMAN_SOCKET).await?.load == "loaded";
@@ -109,8 +110,8 @@ async fn podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
     connect(engine, systemd).await
 }
 
-/// Clients of the given engines; those that are not there any more, or do not answer, with the
-/// reason.
+/// Connects to each of `engines`. An engine that is no longer running or does not respond maps to
+/// an error message.
 pub async fn connect_all(
     engines: &[Engine],
     systemd: &Systemd,
@@ -127,12 +128,14 @@ pub async fn connect_all(
     clients
 }
 
-/// A client of `engine`; `None` when it is not there. Wakes an engine that waits on its socket.
+/// Connects to `engine`, activating it through its socket if necessary. Returns `None` if the
+/// engine is not present.
 pub async fn connect(engine: Engine, systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
     match engine {
         Engine::Docker => connect_docker(systemd).await,
         Engine::Podman => match connect_podman(systemd).await {
-            // What the client says of a program that ends at once helps nobody.
+            // If Podman exits immediately, the connection error is useless, so get the real cause
+            // from `podman info`.
             Err(error @ (ContainerError::Silent { .. } | ContainerError::NotOpened { .. })) => {
                 let why = podman::complaint(systemd).await;
                 Err(why.map_or(error, |why| ContainerError::Broken { engine, why }))
@@ -166,7 +169,8 @@ async fn connect_docker(systemd: &Systemd) -> Result<Option<Client>, ContainerEr
     }
 }
 
-/// Docker's service: that of its package, or that of its snap if only the snap runs or is installed.
+/// Returns Docker's systemd service: `docker.service`, or the snap's service if only the snap is
+/// running or installed.
 pub async fn docker_service(systemd: &Systemd) -> Result<Unit, SystemdError> {
     let packaged = systemd.unit("docker.service").await?;
     if !is_stopped(&packaged) {
@@ -181,8 +185,8 @@ fn is_stopped(service: &Unit) -> bool {
     matches!(service.active.as_str(), "inactive" | "failed")
 }
 
-/// Docker's service is installed and does not run: then none of its containers does, and there is
-/// no need to wake it, or to trip over one that is broken already.
+/// Returns whether Docker's service is installed but stopped. No Docker container is running in
+/// that case, so there is no need to activate Docker, or to fail because it is already broken.
 async fn docker_is_down(systemd: &Systemd) -> Result<bool, SystemdError> {
     let service = docker_service(systemd).await?;
     Ok(service.load == "loaded" && is_stopped(&service))
@@ -205,20 +209,21 @@ async fn connect_podman(systemd: &Systemd) -> Result<Option<Client>, ContainerEr
     Client::connect(Engine::Podman, &socket).await.map(Some)
 }
 
-/// Where Podman listens, for the system or for a user. The package podman-docker puts it in Docker's
-/// place, too: what runs there is Podman's.
+/// Returns the path of Podman's socket, for the system or for a user. The `podman-docker` package
+/// links Docker's socket to it, and the containers found there belong to Podman.
 fn podman_socket(systemd: &Systemd) -> PathBuf {
     systemd.runtime().unwrap_or(Path::new("/run")).join("podman/podman.sock")
 }
 
-/// Whether `path` is a link, or a way by links, to `other`.
+/// Returns whether `path` and `other` resolve to the same file after following symlinks.
 fn leads_to(path: &Path, other: &Path) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     real(path).is_some_and(|path| Some(path) == real(other))
 }
 
-/// What an engine leaves behind when it is removed: nobody takes a connection. One that takes it, and
-/// does not answer, is there: systemd may know it by another name.
+/// Returns whether the socket refuses connections, as one left behind by a removed engine does. An
+/// engine that accepts connections but does not respond is still present, perhaps under another
+/// unit name.
 async fn is_abandoned(path: &Path) -> bool {
     let connected = UnixStream::connect(path).await;
     connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)

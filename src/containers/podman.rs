@@ -1,5 +1,5 @@
-//! Podman that does not answer: what is wrong with it, and whether anything of it runs. It has no daemon; each of its
-//! containers has a process `conmon`.
+//! Diagnoses a Podman that does not respond: what is wrong with it, and whether any of its
+//! containers are running. Podman has no daemon, but each running container has a `conmon` process.
 
 use std::{fs, io, time::Duration};
 
@@ -11,12 +11,12 @@ use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 use tokio::time::timeout;
 
-/// What looks after each running container.
+/// The content of `/proc/PID/comm` for the monitor process that Podman runs for each container.
 const MONITOR: &str = "conmon\n";
-/// How long it may take to say what is wrong with it.
 const SAYING: Duration = Duration::from_secs(20);
 
-/// Whether a container may run: of root, or of the user whose process this is.
+/// Returns whether a Podman container of the current user may be running, by searching `/proc` for
+/// a `conmon` process.
 pub(super) fn may_run() -> io::Result<bool> {
     let own = geteuid().as_raw();
     for entry in fs::read_dir("/proc")? {
@@ -29,11 +29,12 @@ pub(super) fn may_run() -> io::Result<bool> {
     Ok(false)
 }
 
-/// What `podman info` has to say; `None` where it finds nothing wrong.
+/// Runs `podman info` and returns its error message. Returns `None` if the command succeeds or
+/// gives no diagnosis.
 pub(super) async fn complaint(systemd: &Systemd) -> Option<String> {
     let info = match systemd.runtime() {
         None => Command::new("podman").arg("info").outside(),
-        // By the user's own manager, which has the user's environment.
+        // Run the command through the user's service manager, which has the user's environment.
         Some(runtime) => Command::new("systemd-run").env("XDG_RUNTIME_DIR", runtime).args([
             "--user",
             "--quiet",
@@ -52,7 +53,7 @@ pub(super) async fn complaint(systemd: &Systemd) -> Option<String> {
     Some(essence(done.said())).filter(|text| !text.is_empty())
 }
 
-/// The last two lines, without the log around them.
+/// Returns the last two lines of Podman's error output, without the log formatting.
 fn essence(text: &str) -> String {
     let plain = |line: &str| {
         let line = line.trim();
