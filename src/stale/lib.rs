@@ -1,8 +1,8 @@
 //! Finds processes that still use deleted or replaced files, by reading `/proc`, and remembers which services
 //! were restarted for that. `lockkeeper_core::reboot::stale` decides what to do about them.
 //!
-//! Nothing found there is executed, opened or followed any further than to look at its inode: a
-//! user can name files and arrange mounts so that more would be dangerous, or never come back.
+//! Files found through `/proc` are never executed or opened; only their inodes are examined. A user
+//! can choose file names and arrange mounts so that anything more would be dangerous or would hang.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,24 +23,24 @@ mod maps;
 pub mod restarted;
 mod script;
 
-/// What uses old files cannot be determined.
+/// A failure to determine which processes use outdated files.
 #[derive(Debug, thiserror::Error)]
 pub enum LookError {
-    /// The processes.
+    /// Scanning `/proc` failed.
     #[error(transparent)]
     Scan(#[from] ScanError),
-    /// Their units.
+    /// Querying systemd about the processes' units failed.
     #[error(transparent)]
     Systemd(#[from] SystemdError),
-    /// What was restarted already.
+    /// Accessing the list of already restarted services failed.
     #[error(transparent)]
     Restarted(#[from] StateFileError),
-    /// In which boot.
+    /// Reading the boot id failed.
     #[error(transparent)]
     BootId(#[from] BootIdError),
 }
 
-/// The processes cannot be looked at.
+/// A failure to read `/proc`.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read {path}")]
 pub struct ScanError {
@@ -48,8 +48,9 @@ pub struct ScanError {
     source: io::Error,
 }
 
-/// What uses old files, what is to become of it by `rules`, and what systemd says of the services.
-/// `restarted`: what was restarted already.
+/// Scans for processes that use outdated files, and decides by `rules` what to do about them.
+/// Returns the report and systemd's properties of the affected services. `restarted` lists the
+/// services that were already restarted for this update.
 pub async fn look(
     systemd: &Systemd,
     rules: &Rules,
@@ -58,7 +59,7 @@ pub async fn look(
     if rules.mode == Mode::Off {
         return Ok((Report::default(), BTreeMap::new()));
     }
-    // It may take a moment on a machine with many processes.
+    // The scan blocks, and can take a while on a machine with many processes.
     let scan = tokio::task::spawn_blocking(|| scan(Path::new("/proc"))).await;
     let scan = scan.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
     let facts = systemd.facts(&services(&scan)).await?;
@@ -73,10 +74,11 @@ fn services(scan: &Scan) -> Vec<String> {
     names
 }
 
-/// Looks at all processes but ourselves. `proc`: where `/proc` is.
+/// Scans all processes except the current one for outdated files. `proc` is the mount point of
+/// procfs.
 ///
 /// # Errors
-/// When `proc` cannot be listed, or our own entry in it cannot be read.
+/// Fails if `proc` cannot be listed, or if the current process's entry cannot be read.
 pub fn scan(proc: &Path) -> Result<Scan, ScanError> {
     let failed = |path: PathBuf| move |source| ScanError { path, source };
     let own = proc.join("self");
@@ -108,7 +110,7 @@ pub fn scan(proc: &Path) -> Result<Scan, ScanError> {
                 scan.stale.push(process(pid, &folder, file));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => scan.hidden += 1,
-            // It has ended meanwhile.
+            // The process has exited during the scan.
             Err(_) => {}
         }
     }
@@ -122,29 +124,30 @@ fn process(pid: u32, folder: &Path, file: String) -> Process {
 }
 
 enum Found {
-    /// A kernel thread, or one that has ended.
+    /// A kernel thread, or a process that has exited.
     Nothing,
-    /// It has another root.
+    /// The process has a different root directory, as in a container or chroot.
     Elsewhere,
-    /// It uses what is installed.
+    /// The process uses only files that are currently installed.
     Current,
-    /// It uses a file that is not.
+    /// The process uses the given file, which has been deleted or replaced.
     Stale(String),
 }
 
-/// What is remembered from process to process.
+/// Caches and buffers that are shared between the processes of one `/proc` scan.
 struct Look {
-    /// Our own root.
+    /// The device and inode of the scanning process's root directory.
     root: (u64, u64),
-    /// Our own namespace of mounts.
+    /// The mount namespace of the scanning process.
     mounts: PathBuf,
-    /// Our own namespace of users.
+    /// The user namespace of the scanning process.
     users: PathBuf,
-    /// Namespaces of mounts that were met.
+    /// The mount namespaces encountered so far. The cache refers to them by index.
     met: Vec<PathBuf>,
-    /// By namespace and mapped inode: its path, and whether that leads to it.
+    /// Caches each mapped file's path and whether that path still leads to the file, keyed by mount
+    /// namespace, device and inode.
     same: HashMap<(usize, u64, u64), (String, bool)>,
-    /// Room for the text of `maps`.
+    /// A reusable buffer for the contents of `/proc/PID/maps`.
     text: Vec<u8>,
 }
 
@@ -168,17 +171,19 @@ impl Look {
         Ok(script::changed(folder, &program).map_or(Found::Current, Found::Stale))
     }
 
-    /// A mapped file that is not the one of its path any more.
+    /// Returns the path of a file that the process has mapped, and that has since been deleted or
+    /// replaced.
     fn mapped(&mut self, folder: &Path) -> io::Result<Option<String>> {
         let mut room = std::mem::take(&mut self.text);
         let length = read(&folder.join("maps"), &mut room)?;
-        // A path that is no text leads nowhere then: what the kernel says of it still counts.
+        // A path that is not valid UTF-8 cannot be looked up after the lossy conversion, but the
+        // kernel's "(deleted)" marker still counts.
         let content = String::from_utf8_lossy(&room[..length]);
         let mut mounts = None;
         let mut last = None;
         let found = maps::code(&content).find_map(|mapping| match mapping {
             maps::Code::Deleted(path) => Some(path.to_owned()),
-            // A library is often there several times in a row.
+            // A library often has several consecutive mappings.
             maps::Code::There(mapped) if last == Some(mapped) => None,
             maps::Code::There(mapped) => {
                 last = Some(mapped);
@@ -192,11 +197,13 @@ impl Look {
         Ok(found)
     }
 
-    /// The process's namespace of mounts, if its paths can be looked up safely: in a namespace of
-    /// users that is not ours, anybody can mount what never answers.
+    /// Returns the index of the process's mount namespace, if paths in it are safe to look up. They
+    /// are not safe in a foreign user namespace, where any user can mount a file system that never
+    /// responds.
     fn mounts(&mut self, folder: &Path) -> Option<usize> {
         let mounts = fs::read_link(folder.join("ns/mnt")).ok()?;
-        // Ours belongs to our namespace of users.
+        // The scanner's own mount namespace belongs to its own user namespace, so it needs no
+        // further check.
         if mounts != self.mounts && fs::read_link(folder.join("ns/user")).ok()? != self.users {
             return None;
         }
@@ -207,10 +214,12 @@ impl Look {
         }))
     }
 
-    /// Whether the path still leads to the file. One that cannot be looked up is taken for the same,
-    /// and so is one on a file system without a device (btrfs, overlays): what `stat` says of those
-    /// and what the kernel writes into `maps` are different numbers. Of an overlay it writes those of a
-    /// layer, which may well have a device.
+    /// Returns whether a mapping's path still leads to the mapped file.
+    ///
+    /// A file that cannot be looked up counts as unchanged. So does a file on a file system without
+    /// a block device (btrfs, overlayfs), because `stat` and `maps` report different numbers for
+    /// such files. For overlayfs, `maps` shows the numbers of the underlying layer, which may have
+    /// a real device.
     fn is_same(&mut self, folder: &Path, mounts: usize, mapped: maps::Mapped<'_>) -> bool {
         if mapped.major == 0 {
             return true;
@@ -227,7 +236,8 @@ impl Look {
     }
 }
 
-/// Reads a file of the kernel's, whose size nobody knows before, into `room`, which grows as needed.
+/// Reads a procfs file, whose size is not known in advance, into `buffer`. Grows the buffer as
+/// needed, and returns the number of bytes read.
 fn read(path: &Path, room: &mut Vec<u8>) -> io::Result<usize> {
     let mut file = File::open(path)?;
     let mut length = 0;
@@ -242,12 +252,13 @@ fn read(path: &Path, room: &mut Vec<u8>) -> io::Result<usize> {
     }
 }
 
-/// Whether a file, by its device and inode, may be the one that is mapped.
+/// Returns whether the file with the given device and inode may be the mapped file.
 fn is_it(file: (u64, u64), mapped: (u64, u64)) -> bool {
     major(file.0) == 0 || file == mapped
 }
 
-/// Device and inode of what a path leads to, as the kernel knows them now: no server is asked.
+/// Returns the device and inode of `path` from the kernel's cache, without contacting a network
+/// file server.
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
     let found = look_up(path, StatxFlags::INO)?;
     Ok((makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
@@ -261,7 +272,7 @@ mod tests {
     fn a_file_of_an_overlay_is_not_taken_for_another_by_the_numbers_of_its_layer() {
         let layer = (makedev(7, 0), 36_112);
         assert!(is_it(layer, layer));
-        assert!(!is_it((makedev(254, 1), 36_112), layer), "it was replaced");
-        assert!(is_it((makedev(0, 27), 36_112), layer), "an overlay");
+        assert!(!is_it((makedev(254, 1), 36_112), layer), "a file on another device counts as replaced");
+        assert!(is_it((makedev(0, 27), 36_112), layer), "a file on an overlay counts as unchanged");
     }
 }

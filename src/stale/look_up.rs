@@ -1,4 +1,5 @@
-//! Finds the file that a path names for another process.
+//! Reads the metadata of files that other processes use, without triggering automounts or waiting
+//! for network file systems.
 
 use std::{io, path::Path};
 

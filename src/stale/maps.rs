@@ -1,6 +1,6 @@
-//! `/proc/PID/maps`: which files a process runs code from (proc(5)).
+//! Parses `/proc/PID/maps` (proc(5)) to find the files that a process executes code from.
 
-/// A file that is mapped.
+/// The path, device and inode of a memory-mapped file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mapped<'a> {
     pub path: &'a str,
@@ -9,26 +9,27 @@ pub(super) struct Mapped<'a> {
     pub inode: u64,
 }
 
-/// A file that code is run from.
+/// An executable mapping of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code<'a> {
-    /// The kernel says that it was deleted.
+    /// The kernel marks the mapped file as deleted.
     Deleted(&'a str),
-    /// It may still be there.
+    /// The mapped file is not marked as deleted, but its path may still lead to another file by
+    /// now.
     There(Mapped<'a>),
 }
 
-/// The path without the mark, if the kernel has marked it as deleted.
+/// Returns `path` without the kernel's " (deleted)" suffix, or `None` if it has no such suffix.
 pub(super) fn deleted(path: &str) -> Option<&str> {
     path.strip_suffix(" (deleted)")
 }
 
-/// Every executable mapping of a file that packages bring.
+/// Returns the executable mappings of files that may belong to a package.
 pub(super) fn code(text: &str) -> impl Iterator<Item = Code<'_>> {
     text.split('\n').filter_map(mapping)
 }
 
-/// `7f20-7f40 r-xp 00000000 fe:00 1234    /usr/lib/libc.so.6`
+/// Parses a line such as `7f20-7f40 r-xp 00000000 fe:00 1234 /usr/lib/libc.so.6`.
 fn mapping(line: &str) -> Option<Code<'_>> {
     let (_, rest) = line.split_once(' ')?;
     if rest.as_bytes().get(2) != Some(&b'x') {
@@ -52,8 +53,8 @@ fn mapping(line: &str) -> Option<Code<'_>> {
     }))
 }
 
-/// Memory that looks like a file (shared, of a device, of a just-in-time compiler), and files that
-/// come and go without any package. needrestart(1) leaves out the same.
+/// Returns whether `path` is a temporary file, or memory that only looks like a file (shared
+/// memory, device memory, JIT code). No package owns these, and needrestart(1) ignores them too.
 fn is_no_package_file(path: &str) -> bool {
     const BEGINNINGS: [&str; 12] = [
         "/memfd:",
@@ -74,9 +75,9 @@ fn is_no_package_file(path: &str) -> bool {
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     BEGINNINGS.iter().any(|beginning| path.starts_with(beginning))
         || name.starts_with("orcexec.")
-        // A file that never had a name (O_TMPFILE).
+        // An anonymous file created with `O_TMPFILE`.
         || name.strip_prefix('#').is_some_and(digits)
-        // Java Native Access.
+        // A temporary library extracted by Java Native Access.
         || name.strip_prefix("jna").and_then(|n| n.strip_suffix(".tmp")).is_some_and(digits)
 }
 

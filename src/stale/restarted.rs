@@ -1,5 +1,5 @@
-//! What was restarted for an update, or was about to be, in a file: nothing is restarted twice,
-//! whatever a scan says afterwards.
+//! Stores which services were restarted, or were about to be restarted, for an update. This ensures
+//! that no service is restarted twice, even if a later scan still finds it stale.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::LookError;
 
-/// Where the executor keeps it on an installed system.
+/// The path at which the executor stores the list of restarted services.
 pub const RESTARTED: &str = "/var/lib/lockkeeper-executor/restarted.json";
 
-/// Format of [`Restarted`].
+/// The schema version of the stored [`RestartedUnits`].
 const SCHEMA: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -21,14 +21,14 @@ struct Restarted {
     units: Vec<String>,
 }
 
-/// The units restarted for the last update of this boot.
+/// Returns the units that were restarted for the most recent update during this boot.
 pub fn read(path: &Path) -> Result<Vec<String>, LookError> {
     let noted: Option<Restarted> = state_file::read(path, SCHEMA)?;
     let boot_id = boot::boot_id()?;
     Ok(noted.filter(|noted| noted.boot_id == boot_id).map(|noted| noted.units).unwrap_or_default())
 }
 
-/// Writes down durably what is restarted next.
+/// Durably adds `names` to the list of restarted units. Call this before restarting them.
 pub fn note(path: &Path, names: &[String]) -> Result<(), LookError> {
     let mut units = read(path)?;
     units.extend_from_slice(names);
@@ -36,7 +36,8 @@ pub fn note(path: &Path, names: &[String]) -> Result<(), LookError> {
     Ok(state_file::write(path, &noted)?)
 }
 
-/// Another set of files is coming: what was restarted for the last one may be restarted for it.
+/// Clears the list of restarted units before a new update, so that they may be restarted again for
+/// it.
 pub fn forget(path: &Path) -> Result<(), LookError> {
     Ok(state_file::remove(path)?)
 }

@@ -1,4 +1,5 @@
-//! Scripts: an interpreter has read them long ago, so that only the times tell.
+//! Detects Python, Perl and Ruby services whose script has changed. An interpreter reads its script
+//! only at startup and does not map it, so only timestamps reveal a change.
 
 use std::{
     fs,
@@ -10,18 +11,21 @@ use std::{
 use lockkeeper_host::{cgroup, clock};
 use rustix::fs::StatxFlags;
 
-use super::look_up;
+use super::look_up::look_up;
 
-/// Ticks a second in `/proc/PID/stat`, on every architecture that Debian has.
+/// The clock ticks per second in `/proc/PID/stat`. The value is the same on all Debian
+/// architectures.
 const TICKS: u64 = 100;
-/// A script changed so shortly after the start is the one that was read: the two clocks are coarse.
+/// A script that changed this soon after the process started counts as unchanged, because both
+/// timestamps are coarse.
 const TOLERANCE: Duration = Duration::from_secs(2);
-/// Scripts there come and go without packages. needrestart(1) leaves out the same.
+/// Directories whose scripts do not come from packages. needrestart(1) ignores them too.
 const IGNORED: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 
-/// The script of an interpreter, if it was put there after the process was started. Looked at for
-/// services only: where a path in a user's session leads to is the user's choice. The time of the
-/// inode's change counts: dpkg gives files the times they had in the package.
+/// Returns the path of an interpreter's script if the script changed after the process started.
+///
+/// Only services are checked, because users control where paths in their sessions lead. The
+/// comparison uses the ctime, because dpkg preserves the mtime that files have in the package.
 pub(super) fn changed(folder: &Path, program: &Path) -> Option<String> {
     let letters = letters(program.file_name()?.to_str()?)?;
     let unit = cgroup::unit(folder)?;
@@ -41,18 +45,18 @@ pub(super) fn changed(folder: &Path, program: &Path) -> Option<String> {
     (found.stx_ctime.tv_sec > limit.as_second()).then(|| script.to_string_lossy().into_owned())
 }
 
-/// What single letters mean among an interpreter's options.
+/// The short options of an interpreter that affect which argument is the script.
 #[derive(Debug, PartialEq)]
 struct Letters {
-    /// What follows is code, or the name of a module: there is no script.
+    /// Options that are followed by inline code or a module name, so that there is no script.
     code: &'static [u8],
-    /// The rest of the word is a value.
+    /// Options that take the rest of the same argument as their value.
     value: &'static [u8],
-    /// And so is the next word, where nothing is left of this one.
+    /// Options that take the next argument as their value if none is attached.
     next: &'static [u8],
 }
 
-/// python(1), perlrun(1), ruby(1).
+/// Returns the options of a known interpreter, as documented in python(1), perlrun(1) and ruby(1).
 fn letters(program: &str) -> Option<Letters> {
     let version = |byte: u8| byte.is_ascii_digit() || byte == b'.';
     match program.trim_end_matches(|letter: char| letter.is_ascii() && version(letter as u8)) {
@@ -63,14 +67,14 @@ fn letters(program: &str) -> Option<Letters> {
     }
 }
 
-/// The script in a command line, if there is one.
+/// Returns the script argument of an interpreter's NUL-separated command line, if there is one.
 fn script<'a>(line: &'a [u8], letters: &Letters) -> Option<&'a [u8]> {
     let mut words = line.split(|byte| *byte == 0).skip(1);
     loop {
         let word = words.next().filter(|word| !word.is_empty())?;
         match word.strip_prefix(b"-") {
             None => return Some(word),
-            // Standard input.
+            // The script is read from standard input.
             Some(b"") => return None,
             Some(b"-") => return words.next().filter(|word| !word.is_empty()),
             Some(b"-check-hash-based-pycs") => drop(words.next()),
@@ -99,9 +103,10 @@ fn absolute(folder: &Path, script: &[u8]) -> Option<PathBuf> {
     (!current.as_os_str().as_bytes().ends_with(b" (deleted)")).then(|| current.join(script))
 }
 
-/// Time from the boot to the start of a process: field 22 of `/proc/PID/stat` (proc(5)).
+/// Returns how long after the boot a process started, from field 22 of `/proc/PID/stat` (proc(5)).
 fn started(stat: &str) -> Option<Duration> {
-    // The name in field 2 may hold anything, but is the last with a parenthesis.
+    // The process name in field 2 may contain any character, but no later field contains a
+    // parenthesis.
     let (_, rest) = stat.rsplit_once(')')?;
     let ticks: u64 = rest.split_ascii_whitespace().nth(19)?.parse().ok()?;
     Some(Duration::from_millis(ticks * (1000 / TICKS)))
