@@ -1,4 +1,5 @@
-//! Arguments and answers of the D-Bus service.
+//! Validates the arguments of the executor's D-Bus methods, and converts internal results and
+//! errors into D-Bus replies.
 
 use lockkeeper_api::{Json, error::Error};
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
@@ -7,12 +8,12 @@ use lockkeeper_packages::PackageError;
 use serde::Serialize;
 use tracing::warn;
 
-/// A plan id from outside.
+/// Parses a plan id received from a D-Bus caller.
 pub(super) fn plan_id(text: &str) -> Result<PlanId, Error> {
     PlanId::parse(text).map_err(|error| Error::invalid(&error))
 }
 
-/// A plan id from outside that may be empty.
+/// Parses an optional plan id received from a D-Bus caller. An empty string means no plan.
 pub(super) fn maybe_plan_id(text: &str) -> Result<Option<PlanId>, Error> {
     if text.is_empty() { Ok(None) } else { plan_id(text).map(Some) }
 }
@@ -22,7 +23,7 @@ pub(super) fn valid_boot_id(text: &str) -> Result<&str, Error> {
     boot::is_boot_id(text).then_some(text).ok_or_else(invalid)
 }
 
-/// A parsed document from the agent.
+/// Turns a failure to parse a JSON argument into an `InvalidArgument` error.
 pub(super) fn argument<T>(parsed: serde_json::Result<T>) -> Result<T, Error> {
     parsed.map_err(|error| Error::invalid(&error))
 }
@@ -31,7 +32,7 @@ pub(super) fn json<T: Serialize>(document: &T) -> Result<Json<T>, Error> {
     Json::new(document).map_err(|error| Error::failed(&error))
 }
 
-/// Work is an error with causes, or an answer.
+/// Logs an error with its causes and converts it into the D-Bus error `Failed`.
 pub(super) fn done<T, E: std::error::Error + 'static>(result: Result<T, E>) -> Result<T, Error> {
     result.map_err(|error| {
         warn!("{}", chain(&error));
@@ -39,7 +40,8 @@ pub(super) fn done<T, E: std::error::Error + 'static>(result: Result<T, E>) -> R
     })
 }
 
-/// As [`done`], with the kinds of error a caller can act on.
+/// Logs a package error and converts it into a specific D-Bus error, if the caller can act on one,
+/// or else into `Failed`.
 pub(super) fn packages<T>(result: Result<T, PackageError>) -> Result<T, Error> {
     result.map_err(|error| {
         let text = chain(&error);

@@ -1,4 +1,4 @@
-//! Calls in progress, of those who may call: as long as there are any, the service stays.
+//! Authorizes D-Bus calls and counts those in progress, so that the executor exits only when idle.
 
 use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 
@@ -8,18 +8,18 @@ use tokio::{sync::watch, time::timeout};
 use tracing::{debug, warn};
 use zbus::{Connection, fdo, message::Header, proxy::CacheProperties};
 
-/// The configuration is looked at when nobody has called for so long.
+/// How long the executor must be idle before it checks for configuration changes.
 const BETWEEN: Duration = Duration::from_millis(500);
 
-/// How many there are.
+/// Counts the D-Bus calls in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Calls(Arc<watch::Sender<usize>>);
 
-/// One of them, until it is dropped.
+/// Counts as one D-Bus call in progress until dropped.
 pub(super) struct Call(Calls);
 
 impl Calls {
-    /// Counts a call, if its sender is one of the users `allowed`.
+    /// Accepts and counts a D-Bus call if the sender's user id is in `allowed`.
     pub(super) async fn admit(
         &self,
         allowed: &[u32],
@@ -30,9 +30,9 @@ impl Calls {
         let verb = header.member().map(ToString::to_string).unwrap_or_default();
         let denied = |why: &dyn Display| {
             warn!("{verb} refused: {why}");
-            Error::AccessDenied(format!("{verb} is not for you: {why}"))
+            Error::AccessDenied(format!("permission denied for {verb}: {why}"))
         };
-        let sender = header.sender().ok_or_else(|| denied(&"the caller has no name"))?;
+        let sender = header.sender().ok_or_else(|| denied(&"the caller has no bus name"))?;
         let daemon = fdo::DBusProxy::builder(bus).cache_properties(CacheProperties::No);
         let daemon = daemon.build().await?;
         let user = daemon.get_connection_unix_user(sender.clone().into()).await;
@@ -44,22 +44,20 @@ impl Calls {
         Ok(call)
     }
 
-    /// Another one.
     fn begin(&self) -> Call {
         self.0.send_modify(|count| *count += 1);
         Call(self.clone())
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         *self.0.borrow()
     }
 
-    /// Completes when there was none for `idle`.
+    /// Waits until no call has been in progress for the duration `idle`.
     pub(super) async fn unused(&self, idle: Duration) {
         let mut count = self.0.subscribe();
         loop {
-            // The sender lives as long as this function's argument: neither wait can fail.
+            // `self` keeps the watch channel's sender alive, so neither wait can fail.
             let _ = count.wait_for(|count| *count == 0).await;
             if timeout(idle, count.changed()).await.is_err() {
                 return;
@@ -68,8 +66,9 @@ impl Calls {
     }
 }
 
-/// Completes when nobody calls and the configuration under `root` has changed: the next call starts a process that
-/// knows it. One that cannot be read changes nothing.
+/// Waits until the executor is idle and `[workloads]` or `[services]` under `root` has changed. The
+/// executor then exits, so that the next call starts a process with the new settings. An unreadable
+/// configuration does not count as a change.
 pub(super) async fn outdated(calls: &Calls, root: &Path) {
     let read = || {
         let settings = config::load(root).ok()?.settings;
@@ -108,10 +107,10 @@ mod tests {
         let soon = BETWEEN * 3;
         assert!(timeout(soon, &mut watch).await.is_err());
         fs::write(&file, "[workloads\n").unwrap();
-        assert!(timeout(soon, &mut watch).await.is_err(), "it cannot be read");
+        assert!(timeout(soon, &mut watch).await.is_err(), "an invalid configuration must be ignored");
         let call = calls.begin();
         fs::write(&file, "[workloads]\nignore = [\"b\"]\n").unwrap();
-        assert!(timeout(soon, &mut watch).await.is_err(), "somebody calls");
+        assert!(timeout(soon, &mut watch).await.is_err(), "a call is still in progress");
         drop(call);
         timeout(BETWEEN * 10, watch).await.unwrap();
     }

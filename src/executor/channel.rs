@@ -1,5 +1,6 @@
-//! The channel that this node follows: which release it may have. The agent has fetched what is signed,
-//! and is not believed: everything is checked here once more, against what this process saw last.
+//! Determines which release of the configured channel this node may install. The agent downloads
+//! the signed metadata, but the executor does not trust the agent: it verifies everything again,
+//! against the metadata that it last accepted.
 
 use std::path::{Path, PathBuf};
 
@@ -35,45 +36,41 @@ use semver::Version;
 
 use crate::packages::objection::Objection;
 
-/// Where the agent puts what it has fetched, on an installed system.
+/// The directory into which the agent downloads channel metadata.
 pub(crate) const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
 
-/// Why what a release lets this node have cannot be determined.
+/// A failure to determine what the channel allows this node to install.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// The channel.
-    #[error("the channel {name}")]
+    /// The channel's metadata could not be read or verified.
+    #[error("cannot use channel {name}")]
     Channel {
-        /// Which one.
         name: String,
-        /// Why not.
         source: ChannelError,
     },
-    /// The server that paces.
-    #[error("{0} has not said what may come next")]
+    /// A pacing server is configured, but the agent passed no response from it.
+    #[error("pacing server {0} has not reported which release may be installed next")]
     NotAsked(String),
-    /// What is remembered.
+    /// The stored release history could not be read or written.
     #[error(transparent)]
     Memory(#[from] StateFileError),
-    /// The version of this program.
-    #[error("this program's own version is no version")]
+    #[error("cannot parse lockkeeper's own version")]
     Version(#[from] semver::Error),
-    /// The system.
     #[error(transparent)]
     Packages(#[from] PackageError),
 }
 
-/// Where things are.
+/// The directories that hold channel data.
 #[derive(Clone, Debug)]
 pub struct Places {
-    /// What the agent has fetched.
+    /// The agent's untrusted downloads of channel metadata.
     pub spool: PathBuf,
-    /// Our own memory of the channel.
+    /// The executor's own channel state: verified metadata and release history.
     pub memory: PathBuf,
 }
 
 impl Places {
-    /// Those of an installed system, with our own files under `state`.
+    /// Returns the directories of an installed system, with the executor's files under `state`.
     #[must_use]
     pub fn system(state: &Path) -> Self {
         Self { spool: PathBuf::from(SPOOL), memory: state.join("channel") }
@@ -83,18 +80,16 @@ impl Places {
         self.memory.join("releases.json")
     }
 
-    /// What is remembered of releases.
+    /// Loads this node's release history.
     ///
     /// # Errors
-    /// When it cannot be read: what failed must not be forgotten.
+    /// Fails if the file is unreadable. Using an empty history instead would forget failed
+    /// releases.
     pub fn recall(&self) -> Result<Memory, StateFileError> {
         Ok(state_file::read(&self.file(), SCHEMA)?.unwrap_or_default())
     }
 
-    /// A release may be tried here again, or is well after all.
-    ///
-    /// # Errors
-    /// When what is remembered cannot be read or written.
+    /// Removes a release from the denied list, because an admin allowed it or it proved healthy.
     pub fn forgive(&self, version: &Version) -> Result<(), StateFileError> {
         let mut memory = self.recall()?;
         if memory.allow(version) {
@@ -103,12 +98,12 @@ impl Places {
         Ok(())
     }
 
-    /// A release, or a part of it, is installed.
+    /// Records that a release is fully or partly installed, and returns the updated history.
     fn runs(&self, source: &Source) -> Result<Memory, StateFileError> {
         let mut memory = self.recall()?;
         if memory.runs(&source.version, source.complete) {
-            let part = if source.complete { "" } else { "a part of " };
-            tracing::info!("{part}release {} runs here", source.version);
+            let part = if source.complete { "" } else { "part of " };
+            tracing::info!("{part}release {} is installed", source.version);
             self.remember(&memory)?;
         }
         Ok(memory)
@@ -119,28 +114,31 @@ impl Places {
     }
 }
 
-/// What the channel lets this node have.
+/// The packages and images that the followed channel currently allows on this node.
 #[derive(Debug)]
 pub struct Following {
-    /// The packages.
+    /// The package versions that may be installed.
     pub allowed: Allowed,
-    /// The release they are of, and how long that may be believed; `None` when there is none.
+    /// The release that the allowed packages belong to, and its expiry. `None` if no release
+    /// applies.
     source: Option<Source>,
-    /// The images that it names.
+    /// The container images that the release pins.
     images: Option<Vec<Pin>>,
-    /// The system that it has for machines that are ready for images, and whether it has packages as well.
+    /// The release's system image for machines with image slots, and whether the release also
+    /// offers packages.
     pub(super) image: Option<(SystemImage, bool)>,
-    /// When the channel was believed, and until when it may be; `None` when it is not.
+    /// When the channel's metadata was verified, and when it expires. `None` if it has expired.
     believed: Option<(Timestamp, Timestamp)>,
-    /// For people.
+    /// The channel status that is shown to administrators.
     pub report: Report,
 }
 
-/// Looks at the channel. `node`: this node's id; `paced`: what a server lets it have next.
+/// Verifies the downloaded channel metadata and selects the release for the node with the id
+/// `node`. `paced` is the pacing server's response.
 ///
 /// # Errors
-/// When it cannot be read or is not believed, or a server is to be asked and was not. A channel that has
-/// expired is no error: it allows nothing.
+/// Fails if the metadata cannot be read or verified, or if a configured pacing server has not
+/// responded. An expired channel is not an error: it allows nothing.
 pub async fn follow(
     layout: &Layout,
     places: &Places,
@@ -150,7 +148,8 @@ pub async fn follow(
 ) -> Result<Following, FollowError> {
     let mut memory = places.recall()?;
     let unasked = channel.pacer.as_ref().filter(|_| paced.is_none());
-    // Without an answer, what was allowed is the most there is; but it may be recalled by now.
+    // Without a response from the pacing server, consider only the previously allowed release. The
+    // channel may have recalled that release since.
     let before =
         || Paced { versions: memory.allowed.iter().cloned().collect(), ..Paced::default() };
     let paced = paced.or_else(|| unasked.map(|_| before()));
@@ -203,7 +202,8 @@ pub async fn follow(
     Ok(Following { allowed, source, images, image, believed, report })
 }
 
-/// A channel that nobody signs any more may be one that somebody keeps from being seen.
+/// Returns an offer that allows nothing. Expired metadata may mean that an attacker is withholding
+/// newer metadata.
 fn stale(name: &str, node: &Node, error: &ChannelError) -> Following {
     let report = Report {
         channel: name.to_owned(),
@@ -212,17 +212,14 @@ fn stale(name: &str, node: &Node, error: &ChannelError) -> Following {
         problem: Some(error.to_string()),
         ..Report::default()
     };
-    let why = format!("{name} is not believed any more: {error}");
+    let why = format!("{name} is no longer trusted: {error}");
     let allowed = Allowed::nothing(why);
     Following { allowed, source: None, images: None, image: None, believed: None, report }
 }
 
 impl Following {
-    /// Remembers what is allowed, before anything else is done: what is staged of another release is not
-    /// begun any more, whatever comes of the check.
-    ///
-    /// # Errors
-    /// When that cannot be read or written.
+    /// Stores which release is allowed. Call this before the update check, so that a staged plan of
+    /// another release cannot start even if the check fails.
     pub fn note(&self, places: &Places) -> Result<(), StateFileError> {
         let mut memory = places.recall()?;
         let allowed = self.source.as_ref().map(|source| source.version.clone());
@@ -236,21 +233,22 @@ impl Following {
         Ok(())
     }
 
-    /// The release that is allowed, if one is.
+    /// Returns the allowed release, if any.
     #[must_use]
     pub fn source(&self) -> Option<&Source> {
         self.source.as_ref()
     }
 
-    /// The image of the release is what runs, or will: all of it is there then.
+    /// Marks the release as complete because its system image is running or planned.
     pub(super) fn is_image(&mut self) {
         if let Some(source) = &mut self.source {
             source.complete = true;
         }
     }
 
-    /// Takes in what a check has found: what of the release would be missing with the plan installed. What
-    /// the admin of the node keeps as it is is not missing, nor what is newer already, unless that is to go.
+    /// Records which packages of the release would still be missing after `plan` is installed.
+    /// Packages that an admin holds back do not count, nor do newer installed versions unless the
+    /// release is a downgrade.
     pub async fn compare(
         &mut self,
         manager: &dyn PackageManager,
@@ -282,11 +280,8 @@ impl Following {
         Ok(())
     }
 
-    /// What people are shown. A release of which nothing is to be installed, and nothing is missing, is
-    /// remembered as the one that runs.
-    ///
-    /// # Errors
-    /// When what is remembered cannot be read or written.
+    /// Returns the channel status for administrators. If there is no plan and no package is
+    /// missing, also records the release as installed.
     pub fn settled(
         mut self,
         places: &Places,
@@ -305,10 +300,7 @@ impl Following {
     }
 }
 
-/// A plan is good: its release, or a part of it, is what this node has.
-///
-/// # Errors
-/// When that cannot be read or written.
+/// Records the release of a confirmed plan as fully or partly installed on this node.
 pub fn confirmed(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
     let Some(source) = plans::source(layout, id)? else { return Ok(()) };
     if !plans::is_gone_back_from(layout, id)? {
@@ -318,10 +310,7 @@ pub fn confirmed(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), Fo
     Ok(())
 }
 
-/// Why a plan must not be begun any more, by the release it is of.
-///
-/// # Errors
-/// When the plan's files, or what is remembered, cannot be read.
+/// Returns the reason why a plan's release may no longer be installed, if there is one.
 pub fn against(
     places: &Places,
     layout: &Layout,
@@ -334,10 +323,7 @@ pub fn against(
     Ok(places.recall()?.against(&source, now).map(Objection::Release))
 }
 
-/// A plan is rolled back: its release is not tried again here.
-///
-/// # Errors
-/// When that cannot be read or written.
+/// Denies the release of a plan that is being rolled back, so that this node does not retry it.
 pub fn deny(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
     let Some(source) = plans::source(layout, id)? else { return Ok(()) };
     let mut memory = places.recall()?;

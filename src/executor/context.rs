@@ -1,4 +1,4 @@
-//! What the executor's methods share.
+//! The settings, state file paths and in-memory state that the executor's D-Bus methods share.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,70 +16,76 @@ use lockkeeper_systemd::Systemd;
 
 use super::{channel, work_lock::WorkLock};
 
-/// What is being brought back.
+/// The progress of restoring workloads after an update.
 #[derive(Debug, Default)]
 pub(super) struct Bringing {
-    /// What was tried, and what was answered.
+    /// The start attempts for each workload, with their error messages.
     pub(super) tries: Tries,
-    /// What was down at the last look.
+    /// The workloads that were down at the last health check and should be started again.
     pub(super) down: BTreeSet<String>,
-    /// When all of it had been tried once.
+    /// When the first restore pass over all workloads finished.
     pub(super) restored: Option<Timestamp>,
 }
 
-/// What the verbs share.
+/// The settings, paths and in-memory state shared by the executor's D-Bus methods.
 #[derive(Debug)]
 pub struct Context {
-    /// The packages' system, and where plans are kept.
+    /// The paths of the package system and of the stored plans.
     pub layout: Layout,
-    /// The file of the record.
+    /// The path of the workload record, which lists what ran before the update.
     pub record: PathBuf,
-    /// systemd and logind.
+    /// The client for systemd and logind.
     pub systemd: Systemd,
-    /// Units and containers nobody restores or verifies (`workloads.ignore`, globs with `*`).
+    /// `workloads.ignore`: glob patterns of units and containers that are neither restored nor
+    /// verified.
     pub ignore: Vec<String>,
-    /// `workloads.resurrected`
+    /// `workloads.resurrected`: how to treat stopped containers that their engine starts again at
+    /// boot.
     pub resurrected: Resurrected,
-    /// `workloads.users`: users (globs with `*`) whose workloads count as the node's own.
+    /// `workloads.users`: glob patterns of users whose rootless workloads are restored and
+    /// verified.
     pub users: Vec<String>,
-    /// `workloads.start_anyway`: what is started beside a cluster manager, too (globs with `*`).
+    /// `workloads.start_anyway`: glob patterns of workloads to start even if a cluster manager is
+    /// present.
     pub start_anyway: Vec<String>,
-    /// The machine's cluster managers, where this is a user's process and was told.
+    /// The machine's cluster managers, as passed to a per-user helper process. `None` in the root
+    /// process, which queries systemd instead.
     pub managers: Option<Managers>,
-    /// The root of the configuration.
+    /// The root directory under which configuration files are looked up.
     pub config: PathBuf,
-    /// The executor's program, if this process is another one.
+    /// The path of the executor binary, set only by tests that run the executor in their own
+    /// process.
     pub(crate) program: Option<PathBuf>,
-    /// `[services]`
+    /// The `[services]` settings, which control restarts of services that use replaced files.
     pub services: Services,
-    /// The file that says which hooks have run in this cycle.
+    /// The state file that tracks which hooks have run in this cycle.
     pub hooks: PathBuf,
-    /// The file that names what was restarted for the update.
+    /// The state file that lists the services restarted for this update.
     pub restarted: PathBuf,
-    /// The file of the last soft-reboot that was asked for.
+    /// The state file that describes the last requested soft-reboot.
     pub soft_reboot: PathBuf,
-    /// The file of the last reboot by kexec that was asked for.
+    /// The state file that describes the last requested kexec reboot.
     pub kexec: PathBuf,
-    /// The file that says which name of an image a pull is moving.
+    /// The state file that names the container image tag that a running pull may change.
     pub images: PathBuf,
-    /// The file that says which containers are recreated from newer images.
+    /// The state file that tracks containers being recreated from newer images.
     pub recreated: PathBuf,
-    /// Where what is known of the release channel is.
     pub channel: channel::Places,
-    /// What [`verify`] saw last, as long as this process lives.
+    /// The automatic restart counts of workloads at the previous `Verify` call. Not persisted.
     pub(super) seen: Mutex<Option<Restarts>>,
-    /// What is being brought back, as long as this process lives.
+    /// The progress of restoring workloads. Not persisted.
     pub(super) bringing: Mutex<Bringing>,
-    /// Held while the admin's checks run: what was reported of those that do not count.
+    /// Held while health checks run. Contains the failures of optional checks that were already
+    /// logged.
     pub(super) checking: tokio::sync::Mutex<Vec<String>>,
-    /// Held while users are asked: each has one process of ours.
+    /// Held while per-user helper processes run, so that each user has only one at a time.
     pub(super) asking: tokio::sync::Mutex<()>,
-    /// Held while names of images move.
+    /// Held while container image tags are being changed.
     pub(super) moving: WorkLock,
 }
 
 impl Context {
-    /// A context that has seen nothing yet; its files are under `state`.
+    /// Creates a context with default settings whose state files are in the directory `state`.
     #[must_use]
     pub fn new(state: &Path, systemd: Systemd, ignore: Vec<String>, config: &Path) -> Self {
         Self {
@@ -109,26 +115,28 @@ impl Context {
         }
     }
 
-    /// The same with other `[services]` than the built-in ones.
+    /// Replaces the default `[services]` settings.
     #[must_use]
     pub fn with_services(self, services: Services) -> Self {
         Self { services, ..self }
     }
 
-    /// For a test that serves the executor's interface itself: the program that makes network probes.
+    /// Sets the executor binary that runs network probes, for tests that serve the D-Bus interface
+    /// in their own process.
     #[must_use]
     pub fn with_program(self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self }
     }
 
-    /// The same with other `[workloads]` than the built-in ones.
+    /// Replaces the default `[workloads]` settings.
     #[must_use]
     pub fn with_workloads(self, workloads: Workloads) -> Self {
         let Workloads { ignore, resurrected, users, start_anyway } = workloads;
         Self { ignore, resurrected, users, start_anyway, ..self }
     }
 
-    /// `record`, in which nothing is to be restored that is not lockkeeper's to start.
+    /// Adjusts a workload record for restoring: workloads that a cluster manager owns are not
+    /// started, and orphaned workloads may stay down without failing the update.
     pub(super) async fn spared(&self, record: Record) -> Record {
         record.spared(&self.managers().await, &self.start_anyway).lenient_to_orphans()
     }
@@ -144,17 +152,18 @@ impl Context {
         self.bringing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What systemd and the engines said when something was to be started, and was not.
+    /// Returns the errors from systemd and the container engines for workloads that failed to
+    /// start.
     pub(super) fn said(&self) -> BTreeMap<String, String> {
         self.bringing().tries.said()
     }
 
-    /// When what had run was brought back in this boot, as far as this process knows.
+    /// Returns when this process finished restoring workloads, if it has.
     pub(super) fn restored(&self) -> Option<Timestamp> {
         self.bringing().restored
     }
 
-    /// Remembers counts of automatic restarts; answers with those remembered before, if any.
+    /// Stores the workloads' automatic restart counts and returns the previous counts, if any.
     pub(super) fn remember(&self, now: Restarts) -> Option<Restarts> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).replace(now)
     }

@@ -1,4 +1,4 @@
-//! Why a method of the executor has failed.
+//! The general error type of the executor's D-Bus methods.
 
 use lockkeeper_boot::kexec::KexecError;
 use lockkeeper_containers::ContainerError;
@@ -8,61 +8,53 @@ use lockkeeper_packages::PackageError;
 use lockkeeper_stale::LookError;
 use lockkeeper_systemd::{SystemdError, this_boot::BootError};
 
-/// Why recording, restoring, verifying or rebooting did not work.
+/// A failure to record, restore or verify workloads, or to reboot.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
-    /// The boot id.
     #[error(transparent)]
     BootId(#[from] BootIdError),
-    /// The boot we are in.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// systemd or logind.
     #[error(transparent)]
     Systemd(#[from] SystemdError),
-    /// The next kernel.
     #[error(transparent)]
     Kexec(#[from] KexecError),
-    /// What uses old files.
+    /// The scan for processes that use replaced files failed.
     #[error(transparent)]
     Stale(#[from] LookError),
-    /// The plan.
     #[error(transparent)]
     Plan(#[from] PackageError),
-    /// A container engine.
     #[error(transparent)]
     Containers(#[from] ContainerError),
-    /// Who this node is.
+    /// This node's id or host name could not be determined.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// What a hook is to be told.
-    #[error("what hooks are told cannot be written")]
+    #[error("cannot serialize the JSON input for hooks")]
     Document(#[source] serde_json::Error),
-    /// What runs.
-    #[error("the processes cannot be seen")]
+    #[error("cannot list the running processes")]
     Processes(#[source] std::io::Error),
-    /// A file of ours.
+    /// One of the executor's state files could not be read or written.
     #[error(transparent)]
     Record(#[from] StateFileError),
-    /// A registry has sent something else than it was asked for.
-    #[error("{name} is not there after it was pulled")]
+    /// The registry delivered a different container image than the one requested.
+    #[error("image {name} is missing although it was just pulled")]
     NoImage {
-        /// Repository and digest.
+        /// The image reference, as `repository@digest`.
         name: String,
     },
-    /// Names of images are being moved.
-    #[error("images are being pulled: ask again when that has ended")]
+    /// A container image pull holds the lock on image tags.
+    #[error("images are being pulled: try again when the pull has finished")]
     Pulling,
-    /// An upgrade of the distribution is not done.
+    /// A distribution upgrade could not be confirmed as complete.
     #[error(transparent)]
     Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmError),
-    /// The state of the slots cannot be read.
+    /// The state of the image slots could not be read.
     #[error(transparent)]
     Slots(SlotError),
-    /// A slot could not be written.
+    /// An image slot could not be written.
     #[error(transparent)]
     Image(ImageError),
-    /// Checks of the admin's own cannot be made: without them nothing is begun.
+    /// Some configured health checks cannot be run, so the update must not start.
     #[error("{}", .0.join("; "))]
     Checks(Vec<String>),
 }

@@ -1,5 +1,6 @@
-//! A plan that is a whole system, while its image comes: what the channel has of it, what is missing here, and
-//! what the agent has fetched. The executor may not write to slots: a unit of its own does that.
+//! Receives the system image of an image plan: determines which chunks are missing, and accepts
+//! those that the agent downloads. The executor's sandbox forbids writing to image slots, so a
+//! transient unit does the writing.
 
 use std::{os::fd::OwnedFd, time::Duration};
 
@@ -27,47 +28,42 @@ use zbus::Connection;
 
 use crate::context::Context;
 
-/// Whoever writes an image meets this unit.
+/// The unit that writes system images. Its fixed name prevents two writers from running at once.
 const UNIT: &str = "lockkeeper-image.service";
-/// A slow network, a whole system.
+/// Long enough to download a complete system image over a slow network.
 const LIMIT: Duration = Duration::from_secs(6 * 3600);
 
-/// Why an image is not here.
+/// A failure to receive a system image into an image slot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ArrivalError {
-    /// The plan.
     #[error(transparent)]
     Plan(#[from] PackageError),
-    /// Nobody has its pieces.
-    #[error("no channel is followed that has the image")]
+    /// No channel is configured from which the image's chunks could be downloaded.
+    #[error("cannot download the image: no channel is configured")]
     NoChannel,
-    /// The channel.
-    #[error("the channel")]
+    #[error("cannot read the image's index from the channel")]
     Channel(#[from] ChannelError),
-    /// What was to be read from.
-    #[error("the pieces of an image come through a pipe, and through nothing else")]
+    /// The file descriptor passed for the image's chunks is not a pipe.
+    #[error("image chunks must be passed through a pipe")]
     NoPipe,
-    /// The slots.
     #[error(transparent)]
     Slots(#[from] SlotError),
-    /// A document of ours.
     #[error(transparent)]
     Document(#[from] StateFileError),
-    /// The unit.
     #[error(transparent)]
     Unit(#[from] OwnUnitError),
-    /// What the unit said.
-    #[error("the image: it {0}")]
+    /// The unit that writes the image exited with an error.
+    #[error("the image writer {0}")]
     Undone(lockkeeper_systemd::scripts::Complaint),
-    /// The unit's output has no answer.
-    #[error("the image: it has not said what is missing")]
+    /// The unit that writes the image left no list of missing chunks for this plan.
+    #[error("the image writer did not report which chunks are missing")]
     NoAnswer,
 }
 
-/// What is missing of the image of a plan.
+/// Returns the chunks of a plan's system image that must still be downloaded.
 ///
 /// # Errors
-/// When the channel that the agent has fetched is not believed, or there is no slot for it.
+/// Fails if the channel metadata does not verify, or if no image slot is available.
 pub async fn lacks(
     context: &Context,
     channel: Option<&Channel>,
@@ -93,11 +89,11 @@ pub async fn lacks(
     }
 }
 
-/// Has the pieces that come through a pipe put together, and the slot published.
+/// Assembles a system image from the chunks read from a pipe, and publishes its image slot.
 ///
 /// # Errors
-/// When it is no pipe. With what the unit said, when they are not the image, or it is no system for this
-/// machine.
+/// Fails if the descriptor is not a pipe, the chunks do not match the image, or the image does not
+/// suit this machine.
 pub async fn take(bus: &Connection, id: &PlanId, pieces: OwnedFd) -> Result<(), ArrivalError> {
     if !is_pipe(&pieces) {
         return Err(ArrivalError::NoPipe);
@@ -105,13 +101,14 @@ pub async fn take(bus: &Connection, id: &PlanId, pieces: OwnedFd) -> Result<(), 
     in_unit(bus, "take", id, Some(pieces)).await
 }
 
-/// Others may do more than be read: a terminal becomes its reader's.
+/// Only pipes are accepted, because other file types can have side effects: a terminal can become
+/// the reader's controlling terminal.
 fn is_pipe(pieces: &OwnedFd) -> bool {
     let is_fifo = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo;
     fstat(pieces).is_ok_and(is_fifo)
 }
 
-/// How far the image of a plan has come; `None` when none is under way.
+/// Returns the download progress of a plan's system image, or `None` if no download is in progress.
 #[must_use]
 pub fn progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
     let image = plans::load(layout, id).ok()?.image?;
@@ -137,20 +134,21 @@ async fn in_unit(
     ended.complaint().map_or(Ok(()), |why| Err(ArrivalError::Undone(why)))
 }
 
-/// What becomes of the image that a release has for this machine.
+/// The decision about the system image that a release offers to this machine.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Offered {
-    /// The machine is not ready for it: packages, if the release has some.
+    /// The machine has no image slots set up, so it uses the release's packages, if any.
     Unready,
-    /// It runs.
+    /// The offered image is already running and confirmed.
     Runs,
-    /// It is not taken, for this reason.
+    /// The offered image is held back for the given reason.
     Held(String),
-    /// This is to be done.
+    /// The offered image should be installed with this plan.
     Plan(Plan),
 }
 
-/// Judges the image of a release. What cannot be seen is a reason not to take it.
+/// Decides whether to install a release's system image. The image is held back if the image slots
+/// cannot be read.
 #[must_use]
 pub fn offered(layout: &Layout, image: &SystemImage) -> Offered {
     let slots = Slots::to_look_at(layout);
@@ -163,20 +161,20 @@ pub fn offered(layout: &Layout, image: &SystemImage) -> Offered {
                 return Ok(Offered::Runs);
             }
             Some(held) if held.runs => {
-                let why = format!("image {} is tried: nobody has confirmed it yet", image.version);
+                let why = format!("image {} is on trial and has not been confirmed yet", image.version);
                 return Ok(Offered::Held(why));
             }
             _ => {}
         }
         if slots.was_bad(image)? {
-            let why = format!("image {} was tried here, and was bad", image.version);
+            let why = format!("image {} already failed on this machine", image.version);
             return Ok(Offered::Held(why));
         }
         Ok(Offered::Plan(Plan::of_image(image.clone())))
     };
     judge().unwrap_or_else(|error: SlotError| {
         let why = chain(&error);
-        Offered::Held(format!("what the slots have cannot be determined: {why}"))
+        Offered::Held(format!("cannot read the image slots: {why}"))
     })
 }
 

@@ -1,4 +1,6 @@
-//! The root side: the verbs of `org.lockkeeper1.Executor`, one file each.
+//! The privileged half of lockkeeper: implements the D-Bus interface `org.lockkeeper1.Executor`,
+//! through which the unprivileged agent requests everything that needs root. `service` dispatches
+//! each method to the module that implements it.
 
 pub use self::{context::Context, error::WorkloadError, rules::Rules};
 

@@ -1,4 +1,4 @@
-//! The object behind the D-Bus service: who may call it, and the locks that its methods take.
+//! The executor's D-Bus object: access control, and the state and locks that its methods share.
 
 use std::{ops::Deref, path::Path, sync::Arc, time::Duration};
 
@@ -26,7 +26,7 @@ use super::{
 /// Admits only the allowed users to the executor.
 pub(super) struct UserGate {
     pub(super) executor: Arc<Executor>,
-    /// User ids that may call.
+    /// The user ids that may call the executor.
     pub(super) allowed: Vec<u32>,
     pub(super) calls: Calls,
 }
@@ -41,7 +41,7 @@ impl Gate for UserGate {
     }
 }
 
-/// The executor during one call of an allowed user. Only [`UserGate`] can construct it.
+/// Access to the executor for one authorized D-Bus call. Only [`UserGate`] can construct it.
 pub(super) struct Admitted {
     executor: Arc<Executor>,
     _call: Call,
@@ -55,17 +55,19 @@ impl Deref for Admitted {
     }
 }
 
-/// The state that all calls share.
+/// The state and locks that all D-Bus calls to the executor share.
 pub(super) struct Executor {
     pub(super) bus: Connection,
     pub(super) context: Context,
-    /// Held by a verb about packages.
+    /// Held by methods that download or change packages.
     pub(super) packages: WorkLock,
-    /// Held by a verb about what runs: a long download must not keep a cycle waiting.
+    /// Held by methods that record or start workloads. Separate from the packages lock, so that a
+    /// long download cannot delay a cycle.
     pub(super) workloads: Mutex<()>,
-    /// Held while the kept rollback is simulated or run: both rewrite its index.
+    /// Held while the kept rollback is simulated or run, because both rewrite its package index.
     pub(super) rollback: Mutex<()>,
-    /// Held while hooks run: no two of them do at a time.
+    /// Held while hooks run, so that they never overlap. Contains the last `post-boot` hook
+    /// failure.
     pub(super) hooks: Mutex<hooks::Tried>,
     pub(super) ties: Mutex<tie::Known>,
 }
@@ -83,7 +85,8 @@ impl Executor {
         }
     }
 
-    /// Read for each call: the agent may have been told of other rules since this process began.
+    /// Reads the update settings. They are not cached, because the agent may have reloaded the
+    /// configuration since this process started.
     pub(super) fn rules(&self) -> Result<Rules, Error> {
         let unreadable = || {
             let text = "the configuration cannot be read (rebootctl config check says why)";
@@ -92,12 +95,13 @@ impl Executor {
         Rules::read(&self.context.config).ok_or_else(unreadable)
     }
 
-    /// `packages.keep_rollback`
+    /// Returns the `packages.keep_rollback` setting.
     pub(super) fn keep_rollback(&self) -> Duration {
         Rules::packages_or_default(&self.context.config).keep_rollback
     }
 
-    /// Stops downloads and the saving of packages. They run in units of their own, and so outlive a cancelled call.
+    /// Stops the units that download and save packages, which would otherwise outlive a cancelled
+    /// call.
     pub(super) async fn stop_fetching(&self) {
         for units in [FETCH_UNITS, SAVE_UNITS] {
             if let Err(error) = self.context.systemd.stop_matching(units).await {
@@ -106,7 +110,8 @@ impl Executor {
         }
     }
 
-    /// A cycle is over, and the node is good.
+    /// Cleans up after a successful cycle: confirms the release and recreated containers, and
+    /// deletes the workload record.
     pub(super) fn tidy(&self, plan: Option<&PlanId>) -> Result<(), Error> {
         if let Some(plan) = plan {
             done(channel::confirmed(&self.context.channel, &self.context.layout, plan))?;

@@ -1,4 +1,4 @@
-//! The part of the configuration that packages and images are chosen by.
+//! The part of the configuration that the executor uses to select and download packages and images.
 
 use std::path::Path;
 
@@ -9,38 +9,34 @@ use lockkeeper_config::{
 };
 use lockkeeper_host::layout::Layout;
 
-/// What is configured about packages.
+/// The settings that determine which packages and images are selected and how they are downloaded.
 #[derive(Debug)]
 pub struct Rules {
-    /// `[packages]`
     pub packages: Packages,
-    /// `canary.follow`
+    /// `canary.follow`: the canary group whose verified versions this node installs.
     pub follow: Option<String>,
-    /// Identity of all that packages are chosen by.
+    /// A fingerprint of all settings that affect package selection.
     pub choice: String,
-    /// `[containers]`
     pub containers: Containers,
-    /// `[channel]`
     pub channel: Option<Channel>,
-    /// `[download]`
     pub download: Download,
 }
 
 impl Rules {
-    /// `layout`, with the limit of these rules to what is fetched.
+    /// Returns a copy of `layout` with the configured download rate limit.
     #[must_use]
     pub fn limited(&self, layout: &Layout) -> Layout {
         layout.clone().limited(self.download.limit.map(Rate::bytes))
     }
 
-    /// `[packages]` under `root`, or the defaults: a mistake in the configuration must not stop an update that has
-    /// begun, or cost its rollback.
+    /// Returns the `[packages]` settings under `root`, or the defaults if the configuration is
+    /// invalid. A configuration error must not stop an update in progress or lose its rollback.
     #[must_use]
     pub fn packages_or_default(root: &Path) -> Packages {
         Self::read(root).map_or_else(|| Settings::default().packages, |rules| rules.packages)
     }
 
-    /// The rules of the configuration under `root`. `None` when it cannot be read.
+    /// Reads the update settings under `root`. Returns `None` if the configuration cannot be read.
     #[must_use]
     pub fn read(root: &Path) -> Option<Self> {
         match config::load(root) {

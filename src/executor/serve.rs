@@ -1,4 +1,4 @@
-//! The executor's life on the bus: there when it is called, gone when it is idle.
+//! Runs the executor's D-Bus service, which is activated by the first call and exits when idle.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -17,25 +17,23 @@ use super::{
     reboot::kexec,
 };
 
-/// The service goes away after this long without a call.
+/// The executor exits after this long without a D-Bus call.
 pub const IDLE: Duration = Duration::from_secs(30);
-/// How long calls that run already may go on after a request to stop.
+/// How long the executor waits for calls in progress before it exits.
 const STOPPING: Duration = Duration::from_secs(5);
 
-/// Why the service could not run.
+/// A failure to run the executor's D-Bus service.
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceError {
-    /// The bus said no.
     #[error("the D-Bus service cannot be set up")]
     Bus(#[from] zbus::Error),
-    /// The bus went away.
     #[error("the connection to the bus was closed")]
     Closed,
 }
 
-/// Serves on `bus` until nobody has called for `idle`, or `stop` completes. `allowed`: the user ids
-/// that may call. The object is there before the name is, so that the call that activated the
-/// service finds it.
+/// Serves on `bus` until no call has arrived for `idle`, the configuration changes, or `stop`
+/// completes. Only the user ids in `allowed` may call. The object is registered before the bus name
+/// is requested, so that the call that activated the service finds it.
 pub async fn serve(
     bus: &Connection,
     context: Context,
@@ -56,20 +54,21 @@ pub async fn serve(
     bus.object_server().at(EXECUTOR_PATH, ExecutorObject(gate)).await?;
     bus.request_name(EXECUTOR_NAME).await?;
     tokio::select! {
-        () = calls.unused(idle) => debug!("nobody calls: leaving"),
-        () = outdated(&calls, &config) => info!("the configuration has changed: leaving"),
-        () = stop => info!("asked to stop"),
+        () = calls.unused(idle) => debug!("idle, exiting"),
+        () = outdated(&calls, &config) => info!("the configuration has changed, exiting"),
+        () = stop => info!("received a stop request, exiting"),
         () = bus.closed() => return Err(ServiceError::Closed),
     }
-    // From here on the bus starts another process for new calls; those it handed to us are answered.
+    // Once the name is released, the bus starts a new process for further calls. Finish the calls
+    // that were already delivered.
     bus.release_name(EXECUTOR_NAME).await?;
     if timeout(STOPPING, calls.unused(Duration::from_millis(100))).await.is_err() {
-        warn!("leaving with {} call(s) unanswered", calls.count());
+        warn!("exiting with {} call(s) still in progress", calls.count());
     }
     Ok(())
 }
 
-/// The users that may call: root, and the agent's (`lockkeeper`), when `passwd` has it.
+/// Returns the user ids that may call the executor: root, and the user `lockkeeper` if it exists.
 #[must_use]
 pub fn callers() -> Vec<u32> {
     std::iter::once(0).chain(node::user_id("lockkeeper")).collect()

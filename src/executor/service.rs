@@ -1,4 +1,5 @@
-//! The verbs of the D-Bus service `org.lockkeeper1.Executor`.
+//! Implements the methods of the D-Bus interface `org.lockkeeper1.Executor`. Each method validates
+//! its arguments, takes the locks it needs, and calls the module that does the work.
 
 use std::time::Duration;
 
@@ -52,9 +53,9 @@ use super::{
 };
 use crate::image_arrival as arrival;
 
-/// The longest grace `Restore` accepts.
+/// The longest grace period that the `Restore` method accepts.
 const LONGEST_GRACE: Duration = Duration::from_secs(3600);
-/// How long a change of what is denied waits for packages that are being fetched.
+/// How long the `Allow` method waits for a running package download.
 const BUSY: Duration = Duration::from_secs(20);
 
 impl ExecutorMethods for Admitted {
@@ -92,12 +93,12 @@ impl ExecutorMethods for Admitted {
         self.packages.run_in_background(Box::pin(check), self.stop_fetching()).await
     }
 
-    /// Waits for nobody: it changes nothing.
+    /// Takes no lock, because reading the release history changes nothing.
     async fn releases(&self) -> Result<Json<Memory>, Error> {
         json(&done(self.context.channel.recall())?)
     }
 
-    /// Waits for nobody: it changes nothing.
+    /// Takes no lock, because listing denied updates changes nothing.
     async fn denied(&self) -> Result<Json<Denials>, Error> {
         json(&done(denied::denied(&self.context))?)
     }
@@ -105,7 +106,7 @@ impl ExecutorMethods for Admitted {
     async fn allow(&self, lift: Json<Lift>) -> Result<(), Error> {
         let lift = argument(lift.parse())?;
         let turn = timeout(BUSY, self.packages.lock()).await;
-        let busy = || Error::Failed("packages are being fetched: ask again later".to_owned());
+        let busy = || Error::Failed("packages are being downloaded: try again later".to_owned());
         let _turn = turn.map_err(|_| busy())?;
         done(denied::allow(&self.context, &self.bus, &lift).await)
     }
@@ -148,7 +149,8 @@ impl ExecutorMethods for Admitted {
         self.packages.run_in_background(Box::pin(stage), clean_up).await
     }
 
-    /// Not cancelled, like `TakeImage`: their unit writes to a slot, and ends without the network.
+    /// `Lacks` and `TakeImage` are never cancelled: their unit writes to an image slot, and
+    /// finishes without needing the network.
     async fn lacks(&self, plan: &str) -> Result<Json<Lacks>, Error> {
         let plan = plan_id(plan)?;
         let _turn = self.packages.lock().await;
@@ -176,7 +178,7 @@ impl ExecutorMethods for Admitted {
         Ok(())
     }
 
-    /// Waits for nobody: it is asked while another verb works.
+    /// Takes no lock, because progress is queried while another method holds it.
     async fn progress(&self, plan: &str) -> Result<Json<Option<Progress>>, Error> {
         let (layout, plan) = (&self.context.layout, plan_id(plan)?);
         json(&arrival::progress(layout, &plan).or_else(|| progress::of(layout, &plan)))
@@ -186,7 +188,7 @@ impl ExecutorMethods for Admitted {
         json(&done(running_script::find())?)
     }
 
-    /// Waits for nobody: it changes nothing.
+    /// Takes no lock, because checking for blockers changes nothing.
     async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
         json(&match maybe_plan_id(plan)? {
             Some(plan) => apply::objection(&self.context, &plan).await?.map(|why| why.to_string()),
@@ -196,7 +198,7 @@ impl ExecutorMethods for Admitted {
         })
     }
 
-    /// Waits for nobody, so that it is known who is waited for.
+    /// Takes no lock, so that the agent can learn which package manager it is waiting for.
     async fn unfinished(&self) -> Result<Json<Unfinished>, Error> {
         json(&done(unfinished::look(&self.context).await)?)
     }
@@ -213,7 +215,7 @@ impl ExecutorMethods for Admitted {
             return json(&ApplyReport::Refused { reason: reason.to_string() });
         }
         if packages(ImagePlan::of(&self.context.layout, &plan))?.is_some() {
-            let reason = "a whole system is tried by a boot, and not installed".to_owned();
+            let reason = "a system image is applied by booting it, and cannot be installed like packages".to_owned();
             return json(&ApplyReport::Refused { reason });
         }
         let program = done(own_program())?;
@@ -244,7 +246,7 @@ impl ExecutorMethods for Admitted {
             return json(&done(image.finish(&self.bus).await)?);
         }
         if done(is_on_trial(self.context.layout.root()))? {
-            let reason = "an image is tried, and its plan is not known to it".to_owned();
+            let reason = "an image is on trial, but it does not belong to this plan".to_owned();
             return json(&ApplyReport::Failed { reason, alone: false });
         }
         let program = done(own_program())?;
@@ -285,20 +287,20 @@ impl ExecutorMethods for Admitted {
         done(record::record(&self.context).await)
     }
 
-    /// Waits for nobody: it changes nothing.
+    /// Takes no lock, because predicting the effect of a reboot changes nothing.
     async fn workloads(&self) -> Result<Json<Outlook>, Error> {
         json(&done(outlook::outlook(&self.context).await)?)
     }
 
     async fn run_hooks(&self, point: &str, cycle: Json<Cycle>) -> Result<Json<HooksReport>, Error> {
-        let unknown = || Error::InvalidArgument(format!("there is no point {point:?} for hooks"));
+        let unknown = || Error::InvalidArgument(format!("unknown hook point {point:?}"));
         let point = Point::named(point).ok_or_else(unknown)?;
         let cycle = argument(cycle.parse())?;
         let mut tried = self.hooks.lock().await;
         json(&done(hooks::run(&self.context, &self.bus, point, cycle, &mut tried).await)?)
     }
 
-    /// Waits for nobody: it changes nothing.
+    /// Takes no lock, because querying the `gone.d` programs changes nothing.
     async fn gone(
         &self,
         node: &str,
@@ -317,7 +319,7 @@ impl ExecutorMethods for Admitted {
     async fn restore(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
         let grace = Duration::from_secs(grace_secs);
         if grace > LONGEST_GRACE {
-            return Err(Error::InvalidArgument(format!("a grace of {grace_secs} s is too long")));
+            return Err(Error::InvalidArgument(format!("a grace period of {grace_secs} s is too long")));
         }
         let _turn = self.workloads.lock().await;
         let mut restored = done(restore::restore(&self.context, grace).await)?;
@@ -333,7 +335,8 @@ impl ExecutorMethods for Admitted {
     async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
         let plan = maybe_plan_id(plan)?;
         let cycle = if or_undone { CycleState::Failed } else { CycleState::Running };
-        // First: what is gone back to is to be looked at.
+        // Check recreated containers first, so that the health check sees the result of any
+        // container rollback.
         let recreated = done(recreate::verify(&self.context, cycle).await)?;
         let HealthReport { mut failing, missing, awaited, .. } =
             done(verify::verify(&self.context).await)?;
@@ -369,10 +372,11 @@ impl ExecutorMethods for Admitted {
         if let Some(plan) = &plan {
             if let Some(image) = packages(ImagePlan::of(&self.context.layout, plan))? {
                 done(image.confirm(&self.bus).await)?;
-                // It is what the machine starts: what is not tidied up is no reason to leave it again.
+                // The image is now the boot default, so a failed cleanup must not trigger a
+                // rollback.
                 return self.tidy(Some(plan)).or(Ok(()));
             }
-            // Before the plan forgets that it has one.
+            // Free the snapshot first: confirming deletes the plan's reference to it.
             snapshot::free(&self.context.layout, plan).await;
             packages(confirm::confirm_and_keep(&self.context.layout, plan, self.keep_rollback()))?;
         }

@@ -1,13 +1,15 @@
-//! A mutex for which a cycle never waits behind a download.
+//! A mutex whose background holders can be cancelled, so that an update cycle never waits for a
+//! download.
 //!
-//! A D-Bus method runs on after its caller has timed out or died, so only the executor can cancel it.
+//! A D-Bus method keeps running after its caller has timed out or died, so only the executor can
+//! cancel it.
 
 use std::future::Future;
 
 use lockkeeper_api::error::Error;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
-/// Serialises work on one resource. Background work gives way to the steps of a cycle.
+/// Serialises work on one resource. The steps of an update cycle preempt background work.
 #[derive(Debug, Default)]
 pub(super) struct WorkLock {
     mutex: Mutex<()>,
@@ -15,12 +17,11 @@ pub(super) struct WorkLock {
 }
 
 impl WorkLock {
-    /// Waits for all earlier work.
+    /// Takes the lock after all earlier work has finished, without cancelling any.
     pub(super) async fn lock(&self) -> MutexGuard<'_, ()> {
         self.mutex.lock().await
     }
 
-    /// Takes the lock if it is free.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, ()>> {
         self.mutex.try_lock().ok()
     }

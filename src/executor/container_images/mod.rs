@@ -1,4 +1,5 @@
-//! Pulling images, and recreating containers from them.
+//! Container image updates: pulls newer images in the background, and recreates containers from
+//! them during an update cycle.
 
 pub(super) mod moving;
 pub(crate) mod pull;

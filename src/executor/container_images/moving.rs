@@ -1,4 +1,5 @@
-//! Names of images that a pull moves, and how they are put back after an interruption.
+//! Pulling a container image repoints its local tag. This module points the tag back at the
+//! previous image, also after an interrupted pull.
 
 use lockkeeper_containers::{self as containers, Client, ContainerError};
 use lockkeeper_core::{
@@ -10,32 +11,33 @@ use tracing::warn;
 
 use crate::{context::Context, error::WorkloadError, rules::Rules};
 
-/// Format of [`Moving`].
+/// The schema version of the [`PendingRetag`] file.
 pub(super) const SCHEMA: u32 = 1;
 
-/// The repository that what was pulled is kept in: without a name, the next prune would take it.
+/// The local repository in which pulled images are tagged, so that a prune does not delete them.
 pub(super) const KEPT: &str = "localhost/lockkeeper/pulled";
 
-/// A name that a pull moves, written down before it does.
+/// An image tag that a pull is about to repoint. Stored before the pull, so that the tag can be
+/// restored after a crash.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Moving {
-    /// [`SCHEMA`].
     pub(super) schema: u32,
-    /// Whose.
     pub(super) engine: Engine,
-    /// The name.
+    /// The image reference being pulled, as `repository:tag`.
     pub(super) reference: String,
-    /// What it stood for.
+    /// The id of the image that the tag pointed to before the pull.
     pub(super) id: String,
 }
 
-/// What names of images may come to stand for here: what the release that is followed says of them.
+/// Returns which container images may be used: the digests pinned by the channel's release, or any
+/// image if no channel is configured.
 pub(crate) fn allowed(context: &Context, rules: &Rules) -> Result<Images, WorkloadError> {
     let follows = rules.channel.is_some();
     Ok(if follows { context.channel.recall()?.images() } else { Images::ByTag })
 }
 
-/// Has a name stand for `id` again, and keeps what it stood for in between, which is the answer.
+/// Points `tag` back at the image `id`. Keeps the image that the tag pointed to meanwhile under
+/// another tag, and returns that image's id.
 pub(super) async fn put_back(
     client: &Client,
     tag: &Tag<'_>,
@@ -51,10 +53,10 @@ pub(super) async fn put_back(
     Ok(newest)
 }
 
-/// Puts back what a pull that was cut off has moved, before anybody else moves a name.
+/// Restores the tag that an interrupted pull repointed, if any. Call this before changing any tag.
 ///
 /// # Errors
-/// When that cannot be done: then no name may be moved.
+/// Fails if the tag cannot be restored. The caller must not change any tag then.
 pub(crate) async fn settle(context: &Context) -> Result<(), WorkloadError> {
     if state_file::read::<Moving>(&context.images, SCHEMA)?.is_none() {
         return Ok(());
@@ -62,7 +64,7 @@ pub(crate) async fn settle(context: &Context) -> Result<(), WorkloadError> {
     put_back_cut_off(context, &containers::at_work(&context.systemd).await?).await
 }
 
-/// What a pull had moved when it was cut off.
+/// Restores the tag that an interrupted pull repointed, using the given engine clients.
 pub(super) async fn put_back_cut_off(
     context: &Context,
     clients: &[Client],
@@ -77,7 +79,7 @@ pub(super) async fn put_back_cut_off(
     if client.image(&moving.id).await?.is_some() {
         put_back(client, &tag, &moving.id).await?;
     } else {
-        warn!("{} cannot be put back to {}, which is gone", moving.reference, moving.id);
+        warn!("cannot point {} back at image {}: the image no longer exists", moving.reference, moving.id);
     }
     Ok(state_file::remove(&context.images)?)
 }

@@ -1,7 +1,7 @@
-//! `PullImages`: what a registry has by the names of running containers, brought here beforehand.
+//! The `PullImages` method: downloads newer images for running containers ahead of an update cycle.
 //!
-//! Nothing changes by it but the disk (and what [`recreate`] knows of it): a name stands for the image it stood for before, so that neither a
-//! restart nor a reboot runs another one unasked.
+//! A pull only stores the image and notes it in the [`recreate`] journal. Each tag keeps pointing
+//! at its previous image, so that a restart or reboot does not run the new image unexpectedly.
 
 use lockkeeper_containers::{self as containers, Client};
 use lockkeeper_core::{
@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{context::Context, error::WorkloadError, rules::Rules, workloads::record::observe};
 
-/// Pulls every name of a running container that is a tag and that one of the patterns fits. What cannot be
-/// pulled is part of the answer.
+/// Pulls each image tag that a running container uses and that matches a configured pattern. Failed
+/// pulls are listed in the report instead of returned as errors.
 pub async fn pull(context: &Context, rules: &Rules) -> Result<Report, WorkloadError> {
     let (wanted, allowed) = (&rules.containers, allowed(context, rules)?);
     let mut report = Report::default();
@@ -62,14 +62,15 @@ pub async fn pull(context: &Context, rules: &Rules) -> Result<Report, WorkloadEr
     Ok(report)
 }
 
-/// A name, and the digest that a release wants it to stand for.
+/// An image tag to pull, with the digest that the channel's release pins it to, if any.
 struct Which<'a> {
     named: &'a Named,
     tag: &'a Tag<'a>,
     digest: Option<&'a str>,
 }
 
-/// `around`: where its containers are to be recreated, if they are.
+/// Pulls one image tag and reports which containers are outdated. `scope` is `None` unless the
+/// tag's containers are configured to be recreated.
 async fn one(
     context: &Context,
     client: &Client,
@@ -80,10 +81,10 @@ async fn one(
     let Which { named, tag, digest } = which;
     let not = |why: &str| Ok(Pull::Not { why: why.to_owned() });
     let Some(here) = client.image(&named.reference).await? else {
-        return not("no image here has that name any more");
+        return not("no local image has this name any more");
     };
     if !tag.is_source(&here.digests) {
-        return not("the image here did not come from a registry");
+        return not("the local image did not come from a registry");
     }
     let (engine, stood_for) = (client.engine(), here.id);
     let reference = named.reference.clone();
@@ -108,12 +109,13 @@ async fn one(
         return Ok(Pull::Same);
     }
     if is_new {
-        info!("{} ({engine}) is to be {newest}: pulled", named.reference);
+        info!("{} ({engine}): pulled newer image {newest}", named.reference);
     }
     Ok(Pull::Newer { id: newest, containers })
 }
 
-/// Pulls what the registry has by the name now, which is not to stand for that here.
+/// Pulls the registry's current image for a tag and returns its id. The local tag is pointed back
+/// at `id` afterwards.
 async fn by_tag(
     context: &Context,
     client: &Client,
@@ -124,14 +126,15 @@ async fn by_tag(
     let moving = Moving { schema: SCHEMA, engine: client.engine(), reference, id };
     state_file::write(&context.images, &moving)?;
     let pulled = client.pull(which.tag).await;
-    // Also after a pull that has failed: nobody knows how far it went.
+    // Restore the tag even if the pull failed, because it may already have been repointed.
     let newest = put_back(client, which.tag, &moving.id).await?;
     state_file::remove(&context.images)?;
     pulled?;
     Ok(newest)
 }
 
-/// Pulls what a release has named; no name moves by it.
+/// Pulls the image digest that a release pins and returns the image id. The tag that containers use
+/// does not change.
 async fn by_digest(client: &Client, tag: &Tag<'_>, digest: &str) -> Result<String, WorkloadError> {
     let exact = format!("{}@{digest}", tag.repository);
     let mut found = client.image(&exact).await?;

@@ -1,4 +1,4 @@
-//! `Announce`: whoever is logged in is told what is about to happen.
+//! The `Announce` method: warns logged-in users that the machine is about to be updated.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use tracing::info;
 
 use crate::{context::Context, error::WorkloadError};
 
-/// Writes to every terminal that somebody is logged in on.
+/// Writes an update warning to the terminal of every login session.
 pub(crate) async fn announce(context: &Context, left: Duration) -> Result<(), WorkloadError> {
     let sessions = context.systemd.sessions().await?;
-    // It is for people: a machine without a readable name is told of all the same.
+    // The host name is only informational, so send the warning even if the name cannot be read.
     let name = node::name().unwrap_or_else(|_| "this machine".to_owned());
     let left = text::duration(left, Precision::Exact);
-    info!(sessions = sessions.len(), "telling who is logged in: updates begin in {left}");
+    info!(sessions = sessions.len(), "notifying logged-in users: updates begin in {left}");
     let text = format!(
-        "\r\n{name} is taken out of service for updates in {left}, and may reboot.\r\n\
-         An administrator can call it off: sudo rebootctl cancel\r\n"
+        "\r\n{name} will be taken out of service for updates in {left}, and may reboot.\r\n\
+         An administrator can cancel this with: sudo rebootctl cancel\r\n"
     );
-    // It waits for no terminal.
+    // The writes are non-blocking, so a stuck terminal cannot delay the cycle.
     sessions::tell(&sessions, &text);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `Confirm`: the node is good on a plan; its archives are no longer needed.
+//! The `Confirm` method: deletes a plan's downloaded packages once the node is healthy with the
+//! update.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use lockkeeper_packages::{
     plans::{self, Outcome, Way},
 };
 
-/// Removes a plan's stage and its rollback. Its document, result and log stay as a small record until another
-/// plan is staged. A transaction under way keeps its stage. Idempotent.
+/// Deletes a plan's staged packages and rollback data, unless its transaction is still in progress.
+/// The plan's document, result and log remain until another plan is staged. Idempotent.
 pub fn confirm(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     if plans::is_under_way(layout, id)? {
         return Err(PackageError::Busy(id.clone()));
@@ -21,8 +22,8 @@ pub fn confirm(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     package_manager::of(layout)?.clear(id)
 }
 
-/// As [`confirm`], but if the plan is installed, its rollback replaces the kept one. `keep` is
-/// `packages.keep_rollback`.
+/// Like [`confirm`], but keeps the rollback data of an installed plan in place of the previously
+/// kept rollback. `keep` is `packages.keep_rollback`.
 pub fn confirm_and_keep(layout: &Layout, id: &PlanId, keep: Duration) -> Result<(), PackageError> {
     let result = plans::result(layout, id, Way::There)?;
     if result.is_none() || plans::is_gone_back_from(layout, id)? {

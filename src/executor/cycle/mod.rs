@@ -1,4 +1,4 @@
-//! What every cycle needs, whatever it installs: announcements, hooks, and cleaning up.
+//! The steps that every update cycle needs, whatever it installs: announcements, hooks and cleanup.
 
 pub(crate) mod announce;
 pub mod confirm;

@@ -1,1 +1,1 @@
-//! Whole systems in image slots: staging, trying, and keeping or leaving them.
+//! Staging, trial boots, confirmation and rollback of system images in image slots.

@@ -1,7 +1,8 @@
-//! `Gone`: asks the admin's own programs whether a machine that is not heard is gone for good.
+//! The `Gone` method: runs the administrator's programs in `gone.d` to find out whether a machine
+//! that has stopped reporting is permanently gone.
 //!
-//! Everything but a clear yes means that it is not known. Names and ids are told by other machines, so only
-//! plain words are handed on.
+//! Anything but an explicit confirmation counts as unknown. Host names and ids come from other
+//! machines, so they are passed to the programs only if they contain no special characters.
 
 use std::time::Duration;
 
@@ -13,27 +14,29 @@ use zbus::Connection;
 
 use crate::context::Context;
 
-/// Each is ended after this long.
+/// How long each `gone.d` program may run.
 const LIMIT: Duration = Duration::from_secs(60);
-/// What the last line of a clear yes begins with.
+/// The prefix of the last output line with which a `gone.d` program confirms that a machine is
+/// gone.
 const YES: &str = "gone: ";
 
-/// Who may be gone.
+/// Identifies a machine that has stopped reporting.
 #[derive(Clone, Copy, Debug)]
 pub struct Missing<'a> {
-    /// Node id.
+    /// The machine's node id.
     pub node: &'a str,
-    /// Host name.
+    /// The machine's host name.
     pub name: &'a str,
-    /// The id that its cloud had for it.
+    /// The machine's cloud instance id.
     pub instance: &'a str,
 }
 
-/// Why it is gone for good, in the words of the first program that knows; `None` when none does.
+/// Returns the explanation of the first `gone.d` program that confirms that the machine is
+/// permanently gone, or `None` if no program does.
 pub async fn ask(context: &Context, bus: &Connection, missing: Missing<'_>) -> Option<String> {
     let Missing { node, name, instance } = missing;
     if ![node, name, instance].into_iter().all(node::is_plain) {
-        warn!("nobody is asked for a machine of the names {node:?}, {name:?}, {instance:?}");
+        warn!("not running gone.d programs: invalid node id {node:?}, name {name:?} or instance {instance:?}");
         return None;
     }
     let environment = [
@@ -44,7 +47,7 @@ pub async fn ask(context: &Context, bus: &Connection, missing: Missing<'_>) -> O
     for found in scripts::find(&context.config, &scripts::folders("gone.d")) {
         match one(bus, &found, &environment).await {
             Ok(Some(why)) => return Some(format!("{why} (gone.d/{})", found.name)),
-            Ok(None) => info!("gone.d/{} does not know that {name} is gone", found.name),
+            Ok(None) => info!("gone.d/{} did not confirm that {name} is gone", found.name),
             Err(why) => warn!("gone.d/{} {why}", found.name),
         }
     }
@@ -56,10 +59,10 @@ async fn one(
     found: &Found,
     environment: &[String],
 ) -> Result<Option<String>, String> {
-    let program = found.program.as_ref().map_err(|why| format!("is not run: {why}"))?;
+    let program = found.program.as_ref().map_err(|why| format!("was not run: {why}"))?;
     let order = Order {
         unit: &format!("lockkeeper-gone-{}.service", found.name),
-        description: &format!("lockkeeper asks gone.d/{}", found.name),
+        description: &format!("lockkeeper: run gone.d/{}", found.name),
         program,
         arguments: &[],
         environment: &environment.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -74,7 +77,8 @@ async fn one(
     }
 }
 
-/// What a program that has ended says after a clear yes.
+/// Returns the explanation from a `gone.d` program's output, if the program succeeded and confirmed
+/// that the machine is gone.
 fn yes(end: End, said: &str) -> Option<String> {
     let last = said.lines().rfind(|line| !line.trim().is_empty())?;
     let why = last.strip_prefix(YES).filter(|_| end == End::Well)?.trim();

@@ -1,3 +1,4 @@
-//! The lock's only job for root: the admin's programs that tell whether a holder is gone.
+//! The only part of the reboot lock that needs root: running the administrator's programs that
+//! determine whether a slot holder is permanently gone.
 
 pub(crate) mod gone;

@@ -1,4 +1,5 @@
-//! `Apply`: the transaction of a staged plan.
+//! The `Apply` method: checks that a staged plan may still be installed, and runs its package
+//! transaction.
 
 use jiff::Timestamp;
 use lockkeeper_api::{error::Error, executor::ApplyReport};
@@ -16,13 +17,13 @@ use super::{
     run::{Run, RunError},
 };
 use crate::{
-    answer::{done, packages as answered},
+    answer::{done, packages},
     channel,
     context::Context,
     rules::Rules,
 };
 
-/// What the agent is told of an installation.
+/// Converts the outcome of an installation into the report for the agent.
 #[must_use]
 pub fn apply_report(outcome: Outcome) -> ApplyReport {
     match outcome {
@@ -32,13 +33,12 @@ pub fn apply_report(outcome: Outcome) -> ApplyReport {
     }
 }
 
-/// What the rules in force have against beginning a plan: that it was chosen by others, or that its
-/// release is not believed any more. The agent looks at the first itself; whoever calls in its place has
-/// to keep to them, too. What has been begun is finished. `follows`: where a channel is followed, what is
-/// remembered of it; `choice`: the identity of the rules in force; `None` when they cannot be read.
+/// Returns why the current configuration forbids starting a plan: the plan was selected under other
+/// settings, or its release is no longer trusted. The agent checks the settings too, but other
+/// callers must not bypass them. A plan that has already started is never blocked.
 ///
-/// # Errors
-/// When the plan's files cannot be read.
+/// `choice` is the fingerprint of the current selection settings, or `None` if they are unreadable.
+/// `channel_dirs` is set if a channel is configured.
 pub fn against(
     layout: &Layout,
     id: &PlanId,
@@ -63,22 +63,24 @@ pub fn against(
     Ok(Some(Objection::OtherRules(id.clone())))
 }
 
-/// What the rules in force have against beginning a plan.
+/// Returns why a plan must not start now, if the configuration, the image slots, a volatile file
+/// system or the package manager forbids it.
 pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<Objection>, Error> {
     let rules = Rules::read(&context.config);
     let choice = rules.as_ref().map(|rules| rules.choice.as_str());
     let follows = rules.as_ref().is_some_and(|rules| rules.channel.is_some());
     let follows = follows.then_some(&context.channel);
     let layout = &context.layout;
-    let refused = answered(against(layout, id, choice, follows, clock::wall()))?;
-    match answered(ImagePlan::of(layout, id))? {
+    let refused = packages(against(layout, id, choice, follows, clock::wall()))?;
+    match packages(ImagePlan::of(layout, id))? {
         _ if refused.is_some() => Ok(refused),
         Some(image) => Ok(done(image.against())?.map(Objection::Slots)),
-        None if answered(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
+        None if packages(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
         None => {
             let volatile = forgets::volatile(layout).map(Objection::Volatile);
-            // The package manager itself would say so when the node is drained.
-            let refusal = answered(package_manager::of(layout))?.against().await;
+            // Check now, because the package manager would otherwise refuse only after the node has
+            // been drained.
+            let refusal = packages(package_manager::of(layout))?.against().await;
             match volatile.or(refusal.map(Objection::Packages)) {
                 Some(why) => Ok(Some(why)),
                 None => Ok(done(image_plan::against_packages(layout))?.map(Objection::Slots)),
@@ -87,11 +89,8 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<O
     }
 }
 
-/// Applies a staged plan and waits for its end: see [`Run::to_its_end`]. One that was rolled back
-/// must be staged again first.
-///
-/// # Errors
-/// When the transaction cannot be started or followed.
+/// Installs a staged plan and waits for the transaction to finish. A plan that was rolled back must
+/// be staged again first.
 pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
     let plan = match plans::load(run.layout, run.id) {
         Ok(plan) => plan,
@@ -99,17 +98,19 @@ pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
     };
     if plans::is_gone_back_from(run.layout, run.id)? {
         let id = run.id.short();
-        let reason = format!("plan {id} was undone; to try it again, stage it again");
+        let reason = format!("plan {id} was rolled back; to try it again, stage it again");
         return Ok(ApplyReport::Refused { reason });
     }
     let report = apply_report(run.to_its_end().await?);
     let ApplyReport::Failed { reason, .. } = report else { return Ok(report) };
-    // An unreadable list must not hide why the transaction failed. The group is halted then.
-    let alone = answered(faulty::recall(run.layout)).is_ok_and(|faulty| faulty.is_in(&plan));
+    // An unreadable list of faulty packages must not hide why the transaction failed. The failure
+    // then halts the group.
+    let alone = packages(faulty::recall(run.layout)).is_ok_and(|faulty| faulty.is_in(&plan));
     Ok(ApplyReport::Failed { reason, alone })
 }
 
-/// What is said of a plan whose document cannot be read: it may have been begun.
+/// Returns the report for a plan whose document is unreadable: failed if its transaction may have
+/// started, otherwise refused.
 pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> ApplyReport {
     let reason = chain(error);
     if plans::is_under_way(layout, id).unwrap_or(true) {
@@ -119,8 +120,8 @@ pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> 
     }
 }
 
-/// What is wrong with the packages of a plan, one sentence each. For `Verify`: that the plan was installed
-/// exactly, the transaction has judged.
+/// Returns one message for each problem with a plan's packages, for the `Verify` method. The
+/// transaction itself has already checked that exactly the plan was installed.
 pub async fn verify_installed(
     layout: &Layout,
     id: &PlanId,
@@ -128,7 +129,7 @@ pub async fn verify_installed(
 ) -> Result<Vec<String>, PackageError> {
     let plan = plans::load(layout, id)?;
     if let Some(left) = snapshot::left_behind(layout).await? {
-        let why = "the node still runs on the root that was rolled back, and has to reboot";
+        let why = "the node still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
     package_manager::of(layout)?.problems(&plan, expected).await

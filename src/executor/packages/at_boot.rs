@@ -1,10 +1,10 @@
-//! `ApplyAtBoot` and `Finish`: a plan is installed in a boot made for that, before any service runs:
-//! systemd.offline-updates(7).
+//! The `ApplyAtBoot` and `Finish` methods: install a plan in a dedicated boot, before any service
+//! runs. See systemd.offline-updates(7).
 //!
-//! The next boot is one for updates when the link is there ([`update_link`]); which plan, our own file
-//! says. The executor may not write in the root directory, so that each end of the link is a transient
-//! unit's. In that boot the link goes first, whatever comes after, so that no boot for updates ever
-//! follows another by itself.
+//! The link `/system-update` ([`update_link`]) triggers the offline update, and a state file names
+//! the plan. The executor may not write to the root directory, so a transient unit creates and
+//! removes the link. The update boot removes the link before installing anything, so that a failure
+//! cannot cause a boot loop.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -33,53 +33,49 @@ use super::{
 use crate::{context::Context, error::WorkloadError, reboot::request};
 
 const SCHEMA: u32 = 1;
-/// Whoever makes or removes the link a second time meets the unit.
+/// The unit that creates or removes `/system-update`. Its fixed name prevents concurrent runs.
 const LINK_UNIT: &str = "lockkeeper-update-link.service";
-/// Looks at the unit that makes or removes the link: half a minute.
+/// How often to poll for the change to `/system-update` before giving up (30 seconds in total).
 const LOOKS: u32 = 300;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A boot for updates could not be arranged, or not be gone through.
+/// A failure to schedule or run an offline update.
 #[derive(Debug, thiserror::Error)]
 pub enum AtBootError {
-    /// The plan's files.
     #[error(transparent)]
     Packages(#[from] PackageError),
-    /// Our own file.
+    /// The file that names the scheduled plan could not be read or written.
     #[error(transparent)]
     Order(#[from] StateFileError),
-    /// The boot, or logind.
+    /// The boot id could not be read, or the reboot request to logind failed.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
-    /// The unit of the link.
+    /// The unit that changes `/system-update` could not be started or queried.
     #[error(transparent)]
     Unit(#[from] TransientError),
-    /// The link.
     #[error("cannot {what} the link /system-update")]
     Link {
-        /// `see`, `make`, `remove`.
+        /// The operation that failed: `read`, `create` or `remove`.
         what: &'static str,
-        /// Why.
         source: std::io::Error,
     },
-    /// The unit of the link has not done what it is for.
+    /// The transient unit did not create or remove `/system-update` in time.
     #[error("{LINK_UNIT} did not {what} the link /system-update: see its journal")]
     LinkUnit {
-        /// `make`, `remove`.
+        /// The operation that failed: `create` or `remove`.
         what: &'static str,
     },
-    /// The transaction.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// The boot for updates cannot be left by itself.
+    /// The reboot at the end of the offline update could not be requested.
     #[error(transparent)]
     Reboot(#[from] CommandError),
-    /// The plan of a boot for updates is not known.
-    #[error("the next boot was for updates, and no plan is noted for it")]
+    /// The machine booted for an offline update, but no plan was scheduled.
+    #[error("booted for an offline update, but no plan is scheduled")]
     NoOrder,
 }
 
-/// Which plan the next boot for updates installs.
+/// The state file that names the plan for the next offline update to install.
 #[derive(Serialize, Deserialize)]
 struct Order {
     schema: u32,
@@ -100,14 +96,14 @@ fn link_error(what: &'static str) -> impl FnOnce(std::io::Error) -> AtBootError 
 }
 
 fn whose(layout: &Layout) -> Result<Whose, AtBootError> {
-    update_link::look(layout.root(), layout.state()).map_err(link_error("see"))
+    update_link::look(layout.root(), layout.state()).map_err(link_error("read"))
 }
 
-/// Asks logind for a reboot into a boot that installs the plan, if `boot_id` is still the running
-/// boot. Where the answer is no, nothing of it is left.
+/// Schedules an offline update of the plan and requests a reboot from logind, if `boot_id` is still
+/// the current boot. If the reboot is refused, the offline update is unscheduled again.
 ///
 /// # Errors
-/// When it cannot be arranged; the reboot may be under way.
+/// After an error, the reboot may nevertheless be in progress.
 pub async fn reboot(
     context: &Context,
     run: &Run<'_>,
@@ -120,7 +116,7 @@ pub async fn reboot(
         return Ok(RebootReport::NotReady { reason });
     }
     if let Whose::Others { target } = whose(run.layout)? {
-        let reason = format!("the next boot is for another program's updates ({target})");
+        let reason = format!("another program has scheduled an offline update for the next boot ({target})");
         return Ok(RebootReport::Refused { reason });
     }
     if let Some(refused) = request::packages_forbid(context).await? {
@@ -131,11 +127,11 @@ pub async fn reboot(
     set_link(run, true).await?;
     match context.systemd.reboot().await.map_err(WorkloadError::from)? {
         Rebooting::Accepted => {
-            tracing::info!(plan = run.id.short(), "logind accepted the reboot for updates");
+            tracing::info!(plan = run.id.short(), "logind accepted the reboot for the offline update");
             Ok(RebootReport::Accepted)
         }
         Rebooting::Refused(reason) => {
-            tracing::warn!("the reboot for updates is refused: {reason}");
+            tracing::warn!("the reboot for the offline update was refused: {reason}");
             set_link(run, false).await?;
             state_file::remove(&order_file(run.layout))?;
             Ok(RebootReport::Refused { reason })
@@ -143,7 +139,7 @@ pub async fn reboot(
     }
 }
 
-/// Why the plan cannot be installed as it lies there.
+/// Returns why the plan cannot be installed from its current stage, if there is a reason.
 async fn unready(layout: &Layout, id: &PlanId) -> Option<String> {
     match readiness(layout, id).await {
         Ok(Ok(())) => None,
@@ -164,19 +160,20 @@ async fn readiness(layout: &Layout, id: &PlanId) -> Result<Result<(), String>, P
         return Ok(Err(format!("plan {short} is not staged")));
     }
     if !package_manager::of(layout)?.is_good(&plan).await {
-        return Ok(Err(format!("the stage of plan {short} is not what it was")));
+        return Ok(Err(format!("the staged files of plan {short} are damaged or have changed")));
     }
     Ok(Ok(()))
 }
 
-/// Has the plan's transaction ended, however, or been rolled back?
+/// Returns whether the plan's transaction has finished with any outcome, or has been rolled back.
 fn has_ended(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     Ok(plans::result(layout, id, Way::There)?.is_some() || plans::is_gone_back_from(layout, id)?)
 }
 
-/// Makes the link, or removes it, in a unit that may; waits until it is seen to be so.
+/// Creates or removes `/system-update` through a transient unit, and waits until the change is
+/// visible.
 async fn set_link(run: &Run<'_>, wanted: bool) -> Result<(), AtBootError> {
-    let (what, verb) = if wanted { ("make", "link-update") } else { ("remove", "unlink-update") };
+    let (what, verb) = if wanted { ("create", "link-update") } else { ("remove", "unlink-update") };
     let is_so = || Ok::<_, AtBootError>((whose(run.layout)? == Whose::Ours) == wanted);
     let description = format!("{what} the link of lockkeeper's offline update");
     for look in 0..LOOKS {
@@ -192,30 +189,24 @@ async fn set_link(run: &Run<'_>, wanted: bool) -> Result<(), AtBootError> {
     Err(AtBootError::LinkUnit { what })
 }
 
-/// The main process of the link's unit: makes it.
-///
-/// # Errors
-/// When it cannot be made.
+/// Creates `/system-update`. Runs as the main process of the transient link unit.
 pub fn link(layout: &Layout) -> Result<(), AtBootError> {
-    update_link::make(layout.root(), layout.state()).map_err(link_error("make"))
+    update_link::make(layout.root(), layout.state()).map_err(link_error("create"))
 }
 
-/// The main process of the link's unit: removes it.
-///
-/// # Errors
-/// When it cannot be removed.
+/// Removes `/system-update`. Runs as the main process of the transient link unit.
 pub fn unlink(layout: &Layout) -> Result<(), AtBootError> {
     update_link::remove(layout.root(), layout.state()).map_err(link_error("remove"))
 }
 
-/// The boot for updates: installs the plan that was ordered, and reboots. Does nothing where the boot
-/// is for others' updates.
+/// The entry point of the offline update boot: installs the scheduled plan and reboots. Does
+/// nothing if another program scheduled the offline update.
 ///
 /// # Errors
-/// When the plan's files cannot be read or written. systemd then reboots.
+/// Fails if the plan's files cannot be read or written. systemd then reboots the machine.
 pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), AtBootError> {
     if whose(layout)? != Whose::Ours {
-        tracing::info!("this boot is not for our updates");
+        tracing::info!("this offline update was not scheduled by lockkeeper");
         return Ok(());
     }
     install(&layout.clone().without_services(), lock_limit).await?;
@@ -223,7 +214,8 @@ pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), AtBootErr
     Ok(())
 }
 
-/// Counts the attempt before the link goes: a boot that is cut off in between counts, too.
+/// Installs the scheduled plan. The attempt is counted before `/system-update` is removed, so that
+/// a boot interrupted between the two steps counts too.
 async fn install(layout: &Layout, lock_limit: Duration) -> Result<(), AtBootError> {
     let begun = begin(layout);
     unlink(layout)?;
@@ -232,7 +224,8 @@ async fn install(layout: &Layout, lock_limit: Duration) -> Result<(), AtBootErro
     Ok(())
 }
 
-/// The plan to install; none where that has ended, however.
+/// Counts an attempt and returns the scheduled plan, or `None` if its transaction has already
+/// ended.
 fn begin(layout: &Layout) -> Result<Option<PlanId>, AtBootError> {
     let id = ordered(layout)?.ok_or(AtBootError::NoOrder)?;
     if has_ended(layout, &id)? {
@@ -242,17 +235,14 @@ fn begin(layout: &Layout) -> Result<Option<PlanId>, AtBootError> {
     Ok(failed.is_none().then_some(id))
 }
 
-/// What has come of a plan that a boot was to install. Where that boot was cut off, it is finished
-/// here; where it was never begun, it is not begun here: what was wanted is a boot for it.
-///
-/// # Errors
-/// When that cannot be determined, or the transaction cannot be started or followed.
+/// Returns the result of an offline update. An interrupted transaction is finished now. One that
+/// never started is not started now, because the plan was meant to be installed offline.
 pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
     let (layout, id) = (run.layout, run.id);
     if let Err(error) = plans::load(layout, id) {
         return Ok(apply::unreadable(layout, id, &error));
     }
-    // An error here matters only if the transaction has no result of its own.
+    // A failure to read the schedule matters only if the transaction has no result of its own.
     let order = ordered(layout);
     if whose(layout)? == Whose::Ours {
         set_link(run, false).await?;
@@ -266,7 +256,7 @@ pub async fn finish(run: &Run<'_>) -> Result<ApplyReport, AtBootError> {
     })
 }
 
-/// Tried afresh, it would have the machine reboot each time.
+/// Reports a refused offline update as failed, because each retry would cost another reboot.
 fn refused_has_failed(outcome: Outcome) -> ApplyReport {
     match super::apply::apply_report(outcome) {
         ApplyReport::Refused { reason } => ApplyReport::Failed { reason, alone: false },
@@ -280,8 +270,8 @@ fn unbegun(was_ordered: bool) -> ApplyReport {
                       lockkeeper-system-update.service or system-update.target masked?";
         return ApplyReport::Failed { reason: reason.to_owned(), alone: false };
     }
-    // Cut off before anything was arranged: another try costs no more than this one.
-    let reason = "the machine was rebooted before the update was handed to its boot";
+    // The cycle was interrupted before the offline update was scheduled, so a retry is safe.
+    let reason = "the machine was rebooted before the offline update was scheduled";
     ApplyReport::Refused { reason: reason.to_owned() }
 }
 
@@ -293,7 +283,7 @@ mod tests {
 
     use super::*;
 
-    /// A system in a directory, with a plan that is written down and not staged.
+    /// Creates a system in a temporary directory, with a plan that is stored but not staged.
     fn system() -> (tempfile::TempDir, Layout, PlanId) {
         let dir = tempfile::tempdir().unwrap();
         let layout =
@@ -323,10 +313,10 @@ mod tests {
         install(&layout, Duration::ZERO).await.unwrap();
         assert_eq!(whose(&layout).unwrap(), Whose::Nobodys);
         assert_eq!(attempts(&layout, &id), 1);
-        // Nothing was staged.
+        // The transaction is refused because the plan was never staged.
         let result = plans::result(&layout, &id, Way::There).unwrap().unwrap();
         assert!(matches!(&result, Outcome::Refused { reason } if reason.contains("not staged")));
-        // A second one has nothing to do.
+        // A second offline update of the same plan does nothing.
         order(&layout, &id);
         install(&layout, Duration::ZERO).await.unwrap();
         assert_eq!((whose(&layout).unwrap(), attempts(&layout, &id)), (Whose::Nobodys, 1));
@@ -343,7 +333,7 @@ mod tests {
         fs::write(order_file(&layout), "{").unwrap();
         install(&layout, Duration::ZERO).await.unwrap_err();
         assert_eq!(whose(&layout).unwrap(), Whose::Nobodys);
-        // Cut off twice already.
+        // Simulate two earlier attempts that were interrupted.
         order(&layout, &id);
         plans::count_attempts(&layout, &id, Way::There, 2).unwrap();
         install(&layout, Duration::ZERO).await.unwrap();

@@ -1,4 +1,4 @@
-//! `Check`: what should this node install, and does it wait for a reboot?
+//! The `Check` method: determines what this node should install and whether it needs a reboot.
 
 use std::ops::ControlFlow;
 
@@ -20,9 +20,9 @@ use crate::{
     rules::Rules,
 };
 
-/// Refreshes the private lists, resolves, and writes the plan down so that it can be staged. Of what
-/// runs it knows nothing. `verified`: what the canary group allows, where one is followed; `following`:
-/// what the channel allows, likewise.
+/// Refreshes lockkeeper's private package lists, resolves an update plan, and stores the plan for
+/// staging. Running processes are not examined. `verified` holds the versions that the followed
+/// canary group allows, and `offer` those that the followed channel allows.
 pub async fn check(
     layout: &Layout,
     rules: &Rules,
@@ -61,7 +61,8 @@ pub async fn check(
     })
 }
 
-/// What packages there are to install, or the image that an admin leaves to the cycle in their place.
+/// Resolves the packages to install. A system image offered with `rebootctl slots offer` takes
+/// their place.
 async fn resolve(
     layout: &Layout,
     rules: &Rules,
@@ -74,8 +75,9 @@ async fn resolve(
     let nothing = wish.release.as_ref().is_some_and(|allowed| allowed.why_nothing().is_some());
     let mut found = match manager.check(&wish).await {
         Err(error) if nothing => {
-            // Whatever the archives say, what is staged must go.
-            tracing::warn!("the archives: {}", chain(&error));
+            // The channel allows nothing, so the staged plan must be dropped even if the
+            // repositories are unreachable.
+            tracing::warn!("cannot check the package repositories: {}", chain(&error));
             Resolved { plan: None, kept_back: Vec::new() }
         }
         found => found?,
@@ -90,14 +92,15 @@ async fn resolve(
         && let Err(error) = following.compare(manager.as_ref(), plan.as_ref(), &kept_back).await
     {
         let why = chain(&error);
-        tracing::warn!("whether a release is complete cannot be determined: {why}");
+        tracing::warn!("cannot determine whether the release is completely installed: {why}");
         following.report.problem = Some(why);
     }
-    // What an admin leaves to the cycle by hand; a channel says itself what its nodes run.
+    // A manually offered image applies only without a channel, because a channel decides what its
+    // nodes run.
     let offered = if following.is_none() { image_plan::offered(layout) } else { Ok(None) };
     let offered = offered.unwrap_or_else(|error| {
         tracing::warn!(
-            "whether an image is left to the cycle cannot be determined: {}",
+            "cannot determine whether an image is offered for the next cycle: {}",
             chain(&error)
         );
         None
@@ -105,8 +108,8 @@ async fn resolve(
     Ok(Resolved { plan: offered.or(plan), kept_back })
 }
 
-/// The plan that the image of a release comes to, if there is something to do. It goes on where the release has
-/// packages for this machine.
+/// Decides on the release's system image. Returns `Break` with the image plan, if any, or
+/// `Continue` if packages should be resolved instead.
 fn of_image(layout: &Layout, following: &mut Following) -> ControlFlow<Option<Plan>> {
     let Some((image, has_packages)) = following.image.clone() else {
         return ControlFlow::Continue(());
@@ -114,7 +117,7 @@ fn of_image(layout: &Layout, following: &mut Following) -> ControlFlow<Option<Pl
     let why = match arrival::offered(layout, &image) {
         Offered::Unready if has_packages => return ControlFlow::Continue(()),
         Offered::Unready => format!(
-            "image {} needs a machine that is ready for slots: rebootctl slots adopt",
+            "image {} needs image slots, which this machine does not have yet: run rebootctl slots adopt",
             image.version
         ),
         Offered::Held(why) => why,
@@ -131,15 +134,15 @@ fn of_image(layout: &Layout, following: &mut Following) -> ControlFlow<Option<Pl
     ControlFlow::Break(None)
 }
 
-/// All that packages are chosen by.
+/// Combines the configuration, the canary's verified versions and the release into the criteria for
+/// selecting packages.
 fn wish(rules: &Rules, verified: Option<Ripe>, release: Option<Allowed>) -> Result<Wanted, String> {
     let canary = match (&rules.follow, verified) {
         (None, None) => None,
         (Some(group), Some(ripe)) => Some((group.clone(), ripe)),
-        (Some(group), None) => return Err(format!("what {group} has verified is not known")),
+        (Some(group), None) => return Err(format!("the versions verified by group {group} are not known")),
         (None, Some(_)) => {
-            return Err("the agent follows a canary group, and the configuration \
-                                       does not: systemctl reload lockkeeperd"
+            return Err("the agent follows a canary group, but the configuration does not: run systemctl reload lockkeeperd"
                 .to_owned());
         }
     };

@@ -1,4 +1,5 @@
-//! `Denied` and `Allow`: what failed here and is not tried again, until an admin says so.
+//! The `Denied` and `Allow` methods: list and clear the updates that failed on this node and are
+//! not retried until an admin allows them.
 
 use std::time::Duration;
 
@@ -12,13 +13,11 @@ use zbus::Connection;
 
 use crate::{container_images::recreate, context::Context, error::WorkloadError};
 
-/// So long a pull of images that is under way is waited for.
+/// How long the `Allow` method waits for a running container image pull.
 const PULLING: Duration = Duration::from_secs(60);
 
-/// What is denied here.
-///
-/// # Errors
-/// When what is remembered cannot be read.
+/// Returns the releases, container images, distribution upgrades and packages that are denied on
+/// this node.
 pub fn denied(context: &Context) -> Result<Denials, WorkloadError> {
     let releases = context.channel.recall()?.denials();
     let memory = upgrade::recall(&context.layout)?.unwrap_or_default();
@@ -29,12 +28,8 @@ pub fn denied(context: &Context) -> Result<Denials, WorkloadError> {
     Ok(Denials { releases, images, upgrades, packages, rollbacks, own })
 }
 
-/// Forgets that releases, systems and images of containers failed, and that the distribution was being
-/// upgraded.
-///
-/// # Errors
-/// When what is remembered cannot be read or written, a slot cannot be written, or images are
-/// being pulled.
+/// Clears the denials in `lift`: failed packages, releases, system images and container images, and
+/// unconfirmed distribution upgrades.
 pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(), WorkloadError> {
     for release in &lift.upgrades {
         upgraded(context, release, &lift.by)?;
@@ -42,7 +37,7 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
     if !lift.packages.is_empty() {
         let names: Vec<String> = lift.packages.iter().cloned().collect();
         faulty::remember(&context.layout, &faulty::recall(&context.layout)?.without(&names))?;
-        info!("may be tried here again: {}", names.join(", "));
+        info!("packages allowed again: {}", names.join(", "));
     }
     for id in &lift.plans {
         if let Some(plan) = ImagePlan::of(&context.layout, id)? {
@@ -51,7 +46,7 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
     }
     for version in &lift.releases {
         context.channel.forgive(version)?;
-        info!("release {version} may be tried here again");
+        info!("release {version} is allowed again");
     }
     if lift.images.is_empty() {
         return Ok(());
@@ -65,14 +60,14 @@ pub async fn allow(context: &Context, bus: &Connection, lift: &Lift) -> Result<(
     Ok(())
 }
 
-/// Somebody says that the upgrade to a release of the distribution is done.
+/// Records an admin's confirmation that the upgrade to a distribution release is complete.
 fn upgraded(context: &Context, release: &str, by: &str) -> Result<(), WorkloadError> {
     let layout = &context.layout;
     let mut memory = upgrade::recall(layout)?.unwrap_or_default();
     let done = memory.confirm(release, by, clock::wall(), &os_release::distribution(layout));
     if done.map_err(WorkloadError::Upgrade)? {
         upgrade::remember(layout, &memory)?;
-        info!("{by} says that the upgrade to {release} is done: it is this machine's release now");
+        info!("{by} confirmed the upgrade to {release}: it is now this machine's release");
     }
     Ok(())
 }

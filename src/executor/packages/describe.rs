@@ -1,5 +1,5 @@
-//! `Describe` and `Changelogs`: what there is to know of a staged plan, for people. Nothing is decided
-//! by it.
+//! The `Describe` and `Changelogs` methods: details of a staged plan for display to administrators.
+//! No decision depends on them.
 
 use lockkeeper_api::executor::{Back, Changelog, PackageDetails, PlanDetails};
 use lockkeeper_core::packages::plan::PlanId;
@@ -9,12 +9,13 @@ use lockkeeper_packages::{
     way_back::{Earlier, How},
 };
 
-/// What the staging of a plan has found out.
+/// Returns the details of a staged plan: why each package is included and how it would be rolled
+/// back.
 pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, PackageError> {
     let plan = plans::load(layout, id)?;
     let manager = package_manager::of(layout)?;
     let back = plans::way_back(layout, id)?.filter(|back| back.is_of(&plan));
-    // It has one entry for each package, in the plan's order.
+    // The rollback plan has one entry per package, in the same order as the update plan.
     let earlier = |place: usize| back.as_ref().and_then(|back| back.packages.get(place));
     let mut packages = Vec::new();
     for (place, package) in plan.packages.iter().enumerate() {
@@ -46,7 +47,8 @@ fn way_back(earlier: &Earlier) -> Back {
     }
 }
 
-/// What is new in the packages of a plan that are called `name`; in all of them without a name.
+/// Returns the new changelog entries of the plan's packages named `name`, or of all its packages if
+/// `name` is empty.
 pub async fn changelogs(
     layout: &Layout,
     id: &PlanId,

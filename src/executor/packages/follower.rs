@@ -1,7 +1,8 @@
-//! A follower of a canary keeps its staged plan when the archive moves on.
+//! Lets a node that follows a canary group keep its staged plan when the repository publishes newer
+//! versions.
 //!
-//! Most archives offer only the newest version of a package. Until that one has passed its soak, the stage is the
-//! only source of the version that the follower may install.
+//! Most repositories offer only the newest version of a package. Until that version has passed its
+//! soak time, the staged files are the only source of the version that the node may install.
 
 use lockkeeper_core::{
     error::chain,
@@ -15,8 +16,8 @@ use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::{PackageError, PackageManager, Resolved, plans};
 use tracing::warn;
 
-/// Returns the staged plan if it has a version that `found` lacks, and may still be installed. `choice` identifies
-/// the rules in force.
+/// Returns the staged plan if it has a version that `found` lacks and may still be installed.
+/// `choice` is the fingerprint of the current selection settings.
 pub(super) async fn plan_to_keep(
     manager: &dyn PackageManager,
     layout: &Layout,
@@ -47,20 +48,20 @@ pub(super) async fn plan_to_keep(
         match is_installable(manager, &plan).await {
             Ok(true) => return Ok(Some(plan)),
             Ok(false) => {}
-            Err(error) => warn!("staged plan {} is dropped: {}", id.short(), chain(&error)),
+            Err(error) => warn!("discarding staged plan {}: {}", id.short(), chain(&error)),
         }
     }
     Ok(None)
 }
 
-/// Whether the reason for keeping a package back applies to its staged version, too.
+/// Returns whether the reason for keeping a package back also applies to its staged version.
 fn forbids(kept: &KeptBack, staged: &PackageChange) -> bool {
     (&kept.name, &kept.arch) == (&staged.name, &staged.arch)
         && (kept.why.code.is_by_admin() || kept.why.code == Code::NewRelease)
 }
 
-/// Whether the stage is intact, and fits the installed packages. Its rollback leads to the versions that were
-/// installed when it was staged, so those must not have changed.
+/// Returns whether a staged plan is intact and still fits the installed packages. Its rollback
+/// restores the versions installed at staging time, so those must not have changed.
 async fn is_installable(manager: &dyn PackageManager, plan: &Plan) -> Result<bool, PackageError> {
     let installed = manager.installed().await?;
     let unchanged = |staged: &PackageChange| {

@@ -1,4 +1,5 @@
-//! Checking for, staging, installing and rolling back packages.
+//! The executor's package methods: checking for updates, and staging, installing and rolling back
+//! packages. The apt and dnf specifics are in `lockkeeper_packages`.
 
 pub mod apply;
 pub mod at_boot;

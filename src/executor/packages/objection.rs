@@ -1,38 +1,36 @@
-//! Why a plan must not be begun.
+//! The reasons for which the executor refuses to start installing a plan.
 
 use lockkeeper_core::{channel::followed::ReleaseObstacle, packages::plan::PlanId};
 use lockkeeper_host::forgets::Volatile;
 use lockkeeper_images::slots;
 
-/// Why a plan must not be begun.
+/// A reason why the installation of a plan must not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Objection {
-    /// The rules in force are not known.
     #[error("the configuration cannot be read (rebootctl config check says why)")]
     NoRules,
-    /// There is no such plan.
     #[error("plan {} is not staged: a newer plan may have replaced it", .0.short())]
     NotStaged(PlanId),
-    /// The rules have changed since the plan was made.
+    /// The package selection settings have changed since the plan was made.
     #[error(
-        "plan {} was not chosen by the rules in force (after a change of the configuration: \
-         systemctl reload lockkeeperd)",
+        "plan {} was not selected under the current configuration (after changing the configuration, run \
+            systemctl reload lockkeeperd)",
         .0.short()
     )]
     OtherRules(PlanId),
-    /// The plan was made without the channel.
-    #[error("a channel is followed, and it is of no release: check again")]
+    /// A channel is configured, but the plan was made without one.
+    #[error("a channel is configured, but the plan belongs to no release: check for updates again")]
     NoRelease,
     /// The plan's release may not be installed any more.
     #[error(transparent)]
     Release(ReleaseObstacle),
-    /// The state of the image slots forbids it.
+    /// The state of the image slots forbids the installation.
     #[error(transparent)]
     Slots(slots::Refusal),
-    /// A reboot would lose what is installed.
+    /// The file system is volatile, so a reboot would lose the installed packages.
     #[error(transparent)]
     Volatile(Volatile),
-    /// The package manager would refuse.
+    /// The package manager would refuse the transaction.
     #[error(transparent)]
     Packages(lockkeeper_packages::Refusal),
 }

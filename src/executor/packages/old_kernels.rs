@@ -1,4 +1,5 @@
-//! Old kernels go once the node is healthy with a newer one, in a transient unit that outlives this process.
+//! Removes old kernels once the node is healthy on a newer one. The removal runs in a transient
+//! unit that outlives the executor.
 
 use std::time::Duration;
 
@@ -18,13 +19,13 @@ use super::{
 };
 use crate::{context::Context, rules::Rules};
 
-/// The word the unit's main process is started with.
+/// The `lockkeeper-executor` subcommand that removes old kernels.
 pub const VERB: &str = "run-old-kernels";
-/// Whoever starts it a second time meets it.
+/// The unit that removes old kernels. Its fixed name prevents concurrent runs.
 const UNIT: &str = "lockkeeper-old-kernels.service";
 
-/// Remembers the running kernel where none is remembered: the one before the next. A removal that was cut off
-/// is gone on with.
+/// Records the running kernel if none is recorded yet, so that it is known as the previous kernel
+/// after the next update. Also resumes an interrupted kernel removal.
 pub(crate) async fn meet(layout: &Layout, bus: &Connection) {
     let met = match Kernels::load(layout) {
         Ok(None) => Kernels::first(&running_release()).store(layout),
@@ -33,46 +34,49 @@ pub(crate) async fn meet(layout: &Layout, bus: &Connection) {
         Err(error) => Err(error),
     };
     if let Err(error) = met {
-        tracing::warn!("the running kernel is not remembered: {}", chain(&error));
+        tracing::warn!("cannot record the running kernel: {}", chain(&error));
     }
 }
 
-/// The packages of kernels that go once a staged plan is confirmed; none where that cannot be determined.
+/// Returns the kernel packages that will be removed once a staged plan is confirmed. Returns none
+/// if removal is disabled or the list cannot be determined.
 pub async fn after(context: &Context, id: &PlanId) -> Vec<String> {
     let layout = &context.layout;
     if !are_removed(context) {
         return Vec::new();
     }
     listed(layout, id).await.unwrap_or_else(|error| {
-        tracing::warn!("which kernels go is not known: {}", chain(&error));
+        tracing::warn!("cannot determine which kernels will be removed: {}", chain(&error));
         Vec::new()
     })
 }
 
-/// The same, whatever the configuration says.
+/// Returns the kernel packages that a staged plan makes obsolete, even if their removal is
+/// disabled.
 pub async fn listed(layout: &Layout, id: &PlanId) -> Result<Vec<String>, PackageError> {
     package_manager::of(layout)?.old_kernels(&plans::load(layout, id)?).await
 }
 
-/// Old ones go, and nobody waits for that. The node is healthy without it as well, so that a failure is no more
-/// than said.
+/// Starts removing old kernels in the background after a successful cycle. Failures are only
+/// logged, because the node is healthy either way.
 pub async fn confirmed(context: &Context, bus: &Connection) {
     match confirm(&context.layout) {
         Ok(true) if are_removed(context) => begin(bus).await,
         Ok(_) => {}
-        Err(error) => tracing::warn!("old kernels are not removed: {}", chain(&error)),
+        Err(error) => tracing::warn!("cannot remove old kernels: {}", chain(&error)),
     }
 }
 
-/// Does the configuration say so, and does dpkg know of all that this machine starts? Where it has slots, it
-/// does not.
+/// Returns whether old kernels should be removed. Never true on a machine with image slots, where
+/// dpkg does not know every bootable system.
 fn are_removed(context: &Context) -> bool {
     let rules = Rules::read(&context.config);
     let wanted = rules.is_some_and(|rules| rules.packages.old_kernels == OldKernels::Remove);
     wanted && Place::below(context.layout.root()).adopted().is_ok_and(|adopted| adopted.is_none())
 }
 
-/// The node is healthy with the running kernel. Answers whether it is known which one was before.
+/// Records that the node is healthy on the running kernel. Returns whether the previous kernel is
+/// known.
 pub fn confirm(layout: &Layout) -> Result<bool, PackageError> {
     let running = running_release();
     let Some(known) = Kernels::load(layout)? else {
@@ -91,17 +95,15 @@ async fn begin(bus: &Connection) {
         Ok(program) => {
             transient::start(bus, UNIT, "Remove old kernels", &program, &[VERB]).await.map(|_| ())
         }
-        Err(error) => return tracing::warn!("our own program is not to be found: {error}"),
+        Err(error) => return tracing::warn!("cannot find the executor's own binary: {error}"),
     };
     if let Err(error) = begun {
-        tracing::warn!("old kernels are not removed: {}", chain(&error));
+        tracing::warn!("cannot remove old kernels: {}", chain(&error));
     }
 }
 
-/// The main process of the unit. `lock_limit`: how long other package managers are waited for.
-///
-/// # Errors
-/// When they cannot be removed; the next confirmed update tries it again.
+/// The entry point of the unit that removes old kernels. Waits up to `lock_timeout` for other
+/// package managers. After a failure, the next confirmed update tries again.
 pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError> {
     let held = run::hold_off_signals()?;
     let removed = package_manager::of(layout)?.remove_old_kernels(lock_limit).await;
@@ -110,10 +112,7 @@ pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError>
     Ok(removed?)
 }
 
-/// Goes on with what was cut off, if anything was.
-///
-/// # Errors
-/// As [`main`].
+/// Finishes an interrupted kernel removal, if there is one.
 pub async fn go_on(layout: &Layout, lock_limit: Duration) -> Result<(), PackageError> {
     match Kernels::load(layout)? {
         Some(known) if known.is_cut_off() => {

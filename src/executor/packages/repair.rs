@@ -1,4 +1,5 @@
-//! `Repair`: finishes what dpkg was cut off in, in a transient unit that outlives this process.
+//! The `Repair` method: finishes an interrupted dpkg run, in a transient unit that outlives the
+//! executor.
 
 use std::{path::Path, time::Duration};
 
@@ -13,19 +14,17 @@ use super::{
     unfinished,
 };
 
-/// The word the unit's main process is started with.
+/// The `lockkeeper-executor` subcommand that finishes an interrupted dpkg run.
 pub const VERB: &str = "run-repair";
-/// Whoever starts it a second time meets it.
+/// The unit that runs the repair. Its fixed name prevents concurrent runs.
 const UNIT: &str = "lockkeeper-repair.service";
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Has it done, and waits for the end, however long that takes. What has come of it the packages show.
-///
-/// # Errors
-/// When the unit cannot be started or followed.
+/// Starts the repair unit and waits for it without a timeout. The caller must inspect the packages
+/// to learn whether the repair worked.
 pub async fn repair(bus: &Connection, program: &Path) -> Result<(), TransientError> {
     if transient::state(bus, UNIT).await? != UnitState::Running {
-        transient::start(bus, UNIT, "Finish what dpkg was cut off in", program, &[VERB]).await?;
+        transient::start(bus, UNIT, "Finish an interrupted dpkg run", program, &[VERB]).await?;
     }
     while transient::state(bus, UNIT).await? == UnitState::Running {
         tokio::time::sleep(PAUSE).await;
@@ -33,13 +32,11 @@ pub async fn repair(bus: &Connection, program: &Path) -> Result<(), TransientErr
     Ok(())
 }
 
-/// The main process of the unit. `lock_limit`: how long other package managers are waited for.
-///
-/// # Errors
-/// When the packages cannot be looked after.
+/// The entry point of the repair unit. Waits up to `lock_timeout` for other package managers.
 pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError> {
     let held = run::hold_off_signals()?;
-    // What is half removed dpkg alone does not finish.
+    // dpkg does not finish half-removed packages by itself, so resume an interrupted kernel removal
+    // first.
     old_kernels::go_on(layout, lock_limit).await?;
     package_manager::of(layout)?.finish(lock_limit).await?;
     unfinished::note_own(layout).await;

@@ -1,4 +1,5 @@
-//! `PreviewRollback` and `RollBack`: the rollback of the last confirmed update, on an administrator's request.
+//! The `PreviewRollback` and `RollBack` methods: roll back the last confirmed update at an
+//! administrator's request.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use lockkeeper_packages::{
 use super::{run::Run, undo};
 use crate::{answer::packages, context::Context};
 
-/// The first version whose agent can resume a requested rollback. An older one would install the plan again.
+/// The first lockkeeper version whose agent can resume a requested rollback. An older agent would
+/// install the plan again.
 const FIRST_VERSION: &str = "0.2.0";
 
 /// Deletes the kept rollback if it is older than `keep`, which is `packages.keep_rollback`.
@@ -37,7 +39,8 @@ fn expiry(confirmed: Timestamp, keep: Duration) -> Timestamp {
     confirmed.checked_add(keep).unwrap_or(Timestamp::MAX)
 }
 
-/// Lists the changes of a rollback, or says why it is impossible. Changes nothing on the system.
+/// Lists the package changes that a rollback would make, or reports why it is impossible. Changes
+/// nothing on the system.
 pub async fn preview(
     layout: &Layout,
     keep: Duration,
@@ -78,8 +81,8 @@ pub async fn preview(
 
 fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, PackageError> {
     let why = if !plans::systems(layout)?.is_empty() {
-        "no update of packages is kept, and this command does not roll back images: `rebootctl slots` shows the \
-         systems, and `rebootctl slots leave` returns to the machine's own"
+        "no package update is kept for a rollback, and this command does not roll back images: `rebootctl \
+            slots` lists the systems, and `rebootctl slots leave` returns to the machine's own"
     } else if keep.is_zero() {
         "packages.keep_rollback is 0, so no update is kept for a rollback"
     } else {
@@ -89,7 +92,8 @@ fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, Packag
     Ok(why.to_owned())
 }
 
-/// Why the lockkeeper that the rollback would install could not finish the cycle.
+/// Returns an error message if the rollback would downgrade lockkeeper to a version that cannot
+/// finish the cycle.
 fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
     let is_own = |package: &&PackageChange| package.name == "lockkeeper";
     let earlier = plan.packages.iter().find(is_own)?.from.as_ref()?;
@@ -101,7 +105,8 @@ fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
     })
 }
 
-/// Denies the plan's versions, rolls it back, and waits for the end. Idempotent.
+/// Denies the plan's package versions, rolls the plan back, and waits for the transaction to
+/// finish. Idempotent.
 pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoAnswer, Error> {
     let Run { layout, id, .. } = *run;
     let denied_before = packages(faulty::recall(layout))?;
@@ -119,7 +124,8 @@ pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoAn
     Ok(undo::finish(context, run, report))
 }
 
-/// Denies the versions before anything changes, unless the packages have changed during the drain.
+/// Denies the plan's package versions before the rollback starts. Returns a reason instead if the
+/// rollback has become impossible, for example because packages changed during the drain.
 async fn deny_if_possible(run: &Run<'_>) -> Result<Result<(), String>, PackageError> {
     let Run { layout, id, .. } = *run;
     if plans::kept(layout)?.as_ref() != Some(id) {

@@ -1,4 +1,5 @@
-//! A transaction of a plan, there or back, in a transient unit that outlives this process.
+//! Runs the package transaction that installs or rolls back a plan, in a transient unit that
+//! outlives the executor. Contains both the executor's side and the unit's main process.
 
 use std::{path::Path, time::Duration};
 
@@ -14,36 +15,34 @@ use zbus::Connection;
 
 use super::unfinished;
 
-/// A transaction is started at most this often before it counts as failed.
+/// How often a package transaction may be started before it counts as failed.
 const ATTEMPTS: u32 = 2;
-/// Between two looks at the unit.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Looks at systemd in a row that may fail: it may be replacing itself.
+/// How many consecutive queries to systemd may fail. systemd may be re-executing after its own
+/// upgrade.
 const LOST: u32 = 120;
-/// Looks that may find processes of a cut-off attempt still running: half an hour.
+/// How many polls to wait for the leftover processes of an interrupted transaction (30 minutes in
+/// total).
 const LEFT_OVER: u32 = 3600;
 
-/// The transaction could not be started, or not be followed.
+/// A failure to start or monitor a package transaction.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The plan's files.
     #[error(transparent)]
     Packages(#[from] PackageError),
-    /// The unit.
     #[error(transparent)]
     Unit(#[from] TransientError),
-    /// The transaction was cut off, and processes it had started do not end.
-    #[error("processes of a cut-off transaction are still running in {unit}")]
+    /// The transaction was interrupted, and processes that it started have not exited.
+    #[error("processes of an interrupted transaction are still running in {unit}")]
     LeftOver {
-        /// Which unit.
         unit: String,
     },
-    /// The signal handlers.
-    #[error("cannot hold off signals")]
+    #[error("cannot install signal handlers")]
     Signals(#[source] std::io::Error),
 }
 
-/// The name of a transaction's unit: whoever starts it a second time meets it.
+/// Returns the name of a transaction's unit. The name is deterministic, so that a second start
+/// finds the running unit.
 #[must_use]
 pub(crate) fn unit_name(id: &PlanId, way: Way) -> String {
     let word = match way {
@@ -53,28 +52,24 @@ pub(crate) fn unit_name(id: &PlanId, way: Way) -> String {
     format!("lockkeeper-{word}-{}.service", id.short())
 }
 
-/// One transaction of one plan, as the executor sees it.
+/// The executor's handle on the installation or rollback of one plan.
 #[derive(Debug)]
 pub struct Run<'a> {
-    /// Where plans are.
     pub layout: &'a Layout,
-    /// The system bus.
     pub bus: &'a Connection,
-    /// What the unit runs: [`own_program`].
+    /// The path of the executor binary, which the transient unit runs.
     pub program: &'a Path,
-    /// The plan.
     pub id: &'a PlanId,
-    /// There or back.
     pub way: Way,
 }
 
 impl Run<'_> {
-    /// Runs it to its end, in its unit, however long that takes. Attaches to the unit when it runs;
-    /// answers again when the transaction has ended. One that was refused has not been begun: it is
-    /// tried afresh.
+    /// Runs the transaction in its unit and waits without a timeout. Attaches to the unit if it is
+    /// already running, and returns the stored outcome if it has finished. A refused transaction
+    /// changed nothing, so it is tried again.
     ///
     /// # Errors
-    /// When it cannot be started or followed; it may be running.
+    /// After an error, the transaction may nevertheless be running.
     pub(crate) async fn to_its_end(&self) -> Result<Outcome, RunError> {
         let (layout, id) = (self.layout, self.id);
         let unit = unit_name(id, self.way);
@@ -92,21 +87,22 @@ impl Run<'_> {
             }
             let what = match self.way {
                 Way::There => "Install lockkeeper plan",
-                Way::Back => "Go back from lockkeeper plan",
+                Way::Back => "Roll back lockkeeper plan",
             };
             let description = format!("{what} {}", id.short());
             let arguments = [self.way.verb(), id.as_str()];
             match transient::start(self.bus, &unit, &description, self.program, &arguments).await {
                 Ok(Started::New) => tracing::info!(%unit, "transaction started"),
                 Ok(Started::AlreadyThere) => uncount(layout, id, self.way)?,
-                // The reply may be lost and the unit running: the count stands.
+                // The unit may be running even though the reply was lost, so the attempt stays
+                // counted.
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Waits while the unit's main process runs, and for what a cut-off one has left running. Answers
-    /// with the result, or nothing when the way is free for another attempt.
+    /// Waits for the unit's main process, and for any processes that an interrupted attempt left
+    /// behind. Returns the outcome, or `None` if another attempt can start.
     async fn follow(&self, unit: &str) -> Result<Option<Outcome>, RunError> {
         let result = || plans::result(self.layout, self.id, self.way);
         let (mut lost, mut left_over) = (0, 0);
@@ -114,7 +110,8 @@ impl Run<'_> {
             match transient::state(self.bus, unit).await {
                 Ok(UnitState::Gone) => return Ok(result()?),
                 Ok(UnitState::Running) => lost = 0,
-                // A maintainer script may leave a process for ever; the transaction itself has ended.
+                // A maintainer script may leave a process running forever, so a stored result is
+                // enough.
                 Ok(UnitState::Ended) => match result()? {
                     Some(outcome) => return Ok(Some(outcome)),
                     None if left_over >= LEFT_OVER => {
@@ -125,23 +122,21 @@ impl Run<'_> {
                 Err(error) if lost >= LOST => return Err(error.into()),
                 Err(error) => {
                     lost += 1;
-                    tracing::debug!(error = chain(&error), "systemd does not answer");
+                    tracing::debug!(error = chain(&error), "systemd is not responding");
                 }
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Waits until nothing of it runs any more, whatever came of it.
-    ///
-    /// # Errors
-    /// When that cannot be determined, or does not come.
+    /// Waits until the transaction is no longer running, whatever its outcome.
     pub async fn rests(&self) -> Result<(), RunError> {
         self.follow(&unit_name(self.id, self.way)).await.map(|_| ())
     }
 }
 
-/// Counts the next attempt; answers with the failure when there have been enough.
+/// Counts a new attempt at a transaction. If the limit has been reached, stores and returns a
+/// failed outcome instead.
 pub(crate) fn begin(
     layout: &Layout,
     id: &PlanId,
@@ -152,7 +147,7 @@ pub(crate) fn begin(
         plans::count_attempts(layout, id, way, started + 1)?;
         return Ok(None);
     }
-    let reason = format!("the transaction was cut off {started} times");
+    let reason = format!("the transaction was interrupted {started} times");
     let failed = Outcome::Failed { reason };
     plans::set_result(layout, id, way, &failed)?;
     Ok(Some(failed))
@@ -163,11 +158,8 @@ fn uncount(layout: &Layout, id: &PlanId, way: Way) -> Result<(), PackageError> {
     plans::count_attempts(layout, id, way, started)
 }
 
-/// The main process of the unit. Holds off the signals of a stop: systemd waits, and so does a
-/// shutdown. `lock_limit`: how long other package managers are waited for.
-///
-/// # Errors
-/// When the plan's files cannot be read or written.
+/// The entry point of the transaction unit. Ignores termination signals, so that systemd and a
+/// shutdown wait for the transaction. Waits up to `lock_timeout` for other package managers.
 pub async fn main(
     layout: &Layout,
     id: &PlanId,
@@ -180,17 +172,14 @@ pub async fn main(
     Ok(outcome)
 }
 
-/// As long as what it answers with lives, a stop is no more than asked for.
+/// Ignores SIGTERM, SIGINT and SIGHUP while the returned guard lives.
 pub(crate) fn hold_off_signals() -> Result<Vec<Signal>, RunError> {
     let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
     kinds.into_iter().map(|kind| signal(kind).map_err(RunError::Signals)).collect()
 }
 
-/// One attempt, and its result written down. `lock_limit`: how long other package managers are
-/// waited for.
-///
-/// # Errors
-/// When the plan's files cannot be read or written.
+/// Makes one attempt at a transaction and stores its outcome. Waits up to `lock_timeout` for other
+/// package managers.
 pub async fn transact(
     layout: &Layout,
     id: &PlanId,
@@ -205,7 +194,7 @@ pub async fn transact(
     }
     let first = plans::attempts(layout, id, way)? <= 1;
     let outcome = match attempt(layout, id, way, lock_limit).await {
-        // What an earlier attempt has done is not undone by refusing to go on.
+        // An earlier attempt may have changed the system, so a refusal now counts as a failure.
         Outcome::Refused { reason } if !first => Outcome::Failed { reason },
         outcome => outcome,
     };
@@ -215,17 +204,19 @@ pub async fn transact(
         }
         (outcome, _) => outcome,
     };
-    tracing::info!(plan = id.short(), ?way, ?outcome, "transaction ended");
+    let operation = if way == Way::Back { "rollback" } else { "apply" };
+    tracing::info!(plan = id.short(), way = operation, %outcome, "transaction ended");
     unfinished::note_own(layout).await;
     plans::set_result(layout, id, way, &outcome)?;
     Ok(outcome)
 }
 
-/// A plan that is rolled back is not tried any more, though its own transaction was cut off.
+/// Marks an interrupted installation as failed before its rollback, so that the installation is not
+/// resumed.
 fn give_up(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     let begun = plans::attempts(layout, id, Way::There)? > 0;
     if begun && plans::result(layout, id, Way::There)?.is_none() {
-        let reason = "the transaction was cut off, and not tried again".to_owned();
+        let reason = "the transaction was interrupted and not retried".to_owned();
         plans::set_result(layout, id, Way::There, &Outcome::Failed { reason })?;
     }
     Ok(())
@@ -235,21 +226,22 @@ async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -
     let refused = |reason| Outcome::Refused { reason };
     let may_begin = match way {
         Way::There => may_go_back(layout, id),
-        // What is wrong with the rollback itself its own transaction says.
+        // The rollback transaction reports problems with the rollback data itself.
         Way::Back => Ok(true),
     };
     match (may_begin, package_manager::of(layout)) {
         (Ok(true), Ok(manager)) => manager.attempt(id, way, lock_limit).await,
         (Ok(false), _) => refused(
-            "its rollback leads to other versions than it would replace: it is to be staged again"
+            "its rollback would restore other versions than the plan replaces: stage it again"
                 .to_owned(),
         ),
         (Err(error), _) | (_, Err(error)) => refused(chain(&error)),
     }
 }
 
-/// Does the rollback, if there is one, lead to what the plan replaces? The same set may be found again
-/// from other versions, and its id does not say from which.
+/// Returns whether the staged rollback, if any, restores the versions that the plan replaces. The
+/// plan id covers only the target versions, so the same plan can be resolved again from other
+/// installed versions.
 fn may_go_back(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let plan = plans::load(layout, id)?;
     Ok(plans::way_back(layout, id)?.is_none_or(|back| back.is_of(&plan)))
@@ -274,7 +266,7 @@ pub(super) mod tests {
             assert_eq!(begin(&layout, &id, Way::There).unwrap(), None);
             assert_eq!(plans::attempts(&layout, &id, Way::There).unwrap(), started);
         }
-        let reason = "the transaction was cut off 2 times".to_owned();
+        let reason = "the transaction was interrupted 2 times".to_owned();
         let failed = Some(Outcome::Failed { reason });
         assert_eq!(begin(&layout, &id, Way::There).unwrap(), failed);
         assert_eq!(plans::result(&layout, &id, Way::There).unwrap(), failed);

@@ -1,11 +1,12 @@
-//! `Stage`: everything a plan needs, on this disk, verified.
+//! The `Stage` method: downloads and verifies everything that a plan needs, before the node is
+//! drained.
 
 use lockkeeper_config::settings::{Snapshot, WithoutWayBack};
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::{self as packages, PackageError, package_manager, plans};
 
-/// Downloads, verifies and publishes the stage of a plan, and secures the rollback of it.
+/// Downloads and verifies a plan's packages, prepares its rollback, and marks the plan as staged.
 /// Idempotent.
 pub async fn stage(
     layout: &Layout,
@@ -16,8 +17,8 @@ pub async fn stage(
     packages::stage::stage(manager.as_ref(), layout, id, policy).await
 }
 
-/// Arranges for the snapshot that a staged plan begins with, if one is configured. Where it cannot be
-/// made, or not be gone back to, the plan is not staged.
+/// Prepares the file system snapshot that precedes the installation, if one is configured. Discards
+/// the staged plan if the snapshot could not be taken or restored.
 pub async fn arrange(layout: &Layout, id: &PlanId, choice: Snapshot) -> Result<(), PackageError> {
     let manager = package_manager::of(layout)?;
     let arranged = manager.arrange(id, choice).await;
@@ -27,7 +28,7 @@ pub async fn arrange(layout: &Layout, id: &PlanId, choice: Snapshot) -> Result<(
     arranged
 }
 
-/// Frees the disk space that a cancelled staging has taken. A complete stage is kept.
+/// Frees the disk space used by a cancelled staging. A completely staged plan is kept.
 pub(crate) fn discard_partial(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     if plans::is_staged(layout, id) || plans::is_needed(layout, id) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `Undo`: the rollback of a plan that failed.
+//! The `Undo` method: rolls back a plan whose installation or health checks failed.
 
 use lockkeeper_api::{
     error::Error,
@@ -18,7 +18,7 @@ use crate::{
     workloads::failed_units,
 };
 
-/// What the agent is told of a rollback.
+/// Converts the outcome of a rollback into the report for the agent.
 #[must_use]
 pub fn undo_report(outcome: Outcome) -> UndoReport {
     match outcome {
@@ -28,14 +28,15 @@ pub fn undo_report(outcome: Outcome) -> UndoReport {
     }
 }
 
-/// Rolls back a plan that failed. An error in the bookkeeping does not prevent that.
+/// Rolls back a failed plan. Errors in the related bookkeeping do not prevent the rollback.
 pub(crate) async fn roll_back_failed(
     context: &Context,
     run: &Run<'_>,
 ) -> Result<UndoAnswer, Error> {
-    // `finish` tries again, when the rollback may have freed space.
+    // If denying the release fails, `finish_rollback` retries after the rollback, which may free
+    // disk space.
     let _ = done(channel::deny(&context.channel, run.layout, run.id));
-    // Containers that cannot be rolled back now keep the node from being healthy.
+    // Ignore errors: containers that cannot be rolled back now will fail the node's health check.
     let _ = done(recreate::verify(context, CycleState::Failed).await);
     let report = match packages(ImagePlan::of(run.layout, run.id))? {
         Some(image) => done(image.undo(run.bus).await).map(|()| UndoReport::Undone)?,
@@ -44,7 +45,8 @@ pub(crate) async fn roll_back_failed(
     Ok(finish(context, run, report))
 }
 
-/// [`undo`], with the units reset that the update has left failed. If that fails, the health check reports them.
+/// Rolls back packages and resets the units that the update left failed. If the reset fails, the
+/// health check reports those units.
 pub(super) async fn undo_and_reset_units(
     context: &Context,
     run: &Run<'_>,
@@ -57,7 +59,8 @@ pub(super) async fn undo_and_reset_units(
     Ok(report)
 }
 
-/// The bookkeeping after a rollback. Its errors become notes, and never change the outcome.
+/// Does the bookkeeping after a rollback. Errors become notes in the response and never change the
+/// outcome.
 pub(super) fn finish(context: &Context, run: &Run<'_>, report: UndoReport) -> UndoAnswer {
     let mut notes = Vec::new();
     if let Err(error) = channel::deny(&context.channel, run.layout, run.id) {
@@ -67,18 +70,15 @@ pub(super) fn finish(context: &Context, run: &Run<'_>, report: UndoReport) -> Un
         notes.push(format!("services may still run on the update's files: {}", chain(&error)));
     }
     notes.extend(plans::rollback_notes(run.layout, run.id));
-    // The journal outlives the plan's directory.
+    // Log the notes too, because the systemd journal outlives the plan's directory.
     for note in &notes {
         tracing::warn!("rollback of {}: {note}", run.id.short());
     }
     UndoAnswer { report, notes, log: plans::log_pattern(run.layout, run.id, Way::Back) }
 }
 
-/// Goes back from a plan and waits for the end: see [`Run::to_its_end`]. What still runs of the
-/// plan's own transaction is waited for first.
-///
-/// # Errors
-/// When the transaction cannot be started or followed.
+/// Rolls back a plan's packages and waits for the transaction to finish. First waits for the plan's
+/// installation, if that is still running.
 pub async fn undo(run: &Run<'_>) -> Result<UndoReport, RunError> {
     if let Err(error) = plans::load(run.layout, run.id) {
         return Ok(UndoReport::Impossible { reason: chain(&error) });

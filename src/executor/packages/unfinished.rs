@@ -1,5 +1,5 @@
-//! `Unfinished`: does somebody install packages, or was somebody cut off? Asked before the node is disturbed,
-//! and again before logind is asked for a reboot.
+//! The `Unfinished` method: detects a running package manager or an interrupted installation.
+//! Checked before the node is drained, and again before a reboot is requested.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -21,22 +21,23 @@ use sha2::{Digest, Sha256};
 use crate::{context::Context, error::WorkloadError, reboot::evidence};
 
 const SCHEMA: u32 = 1;
-/// Whoever has changed packages may go on: nothing that only a package asks for comes within so many seconds.
+/// For this many seconds after another program has changed packages, more changes may follow, so a
+/// reboot that only a package requests is postponed.
 const QUIET: u64 = 300;
 
-/// What was broken, boot by boot.
+/// The stored list of broken packages, used to tell which were already broken in an earlier boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Memory {
     schema: u32,
-    /// The boot of the last look.
+    /// The boot in which the packages were last inspected.
     boot: BootId,
-    /// What was broken then.
+    /// The packages that were broken at the last inspection.
     broken: BTreeSet<String>,
-    /// What of it was so before that boot.
+    /// The broken packages that were already broken before that boot, and so did not prevent it.
     outlived: BTreeSet<String>,
 }
 
-/// The last change of packages that was our own.
+/// Identifies the last package change that lockkeeper itself made.
 #[derive(Serialize, Deserialize)]
 struct Own {
     schema: u32,
@@ -51,10 +52,8 @@ fn own(layout: &Layout) -> PathBuf {
     layout.state().join("own-change.json")
 }
 
-/// Looks, and remembers what is broken.
-///
-/// # Errors
-/// When it cannot be determined.
+/// Reports running package managers, broken packages and recent package changes, and stores the
+/// list of broken packages.
 pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
     let layout = &context.layout;
     let condition = package_manager::condition(layout).await?;
@@ -66,10 +65,7 @@ pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
     Ok(Unfinished { changed, installed, ..begun(context, condition).await? })
 }
 
-/// Why no reboot may come now, whoever wants it.
-///
-/// # Errors
-/// When it cannot be determined.
+/// Returns why the state of the packages forbids any reboot now, including a manual one.
 pub(crate) async fn against_reboot(
     context: &Context,
 ) -> Result<Option<RebootObstacle>, WorkloadError> {
@@ -77,12 +73,13 @@ pub(crate) async fn against_reboot(
     Ok(begun(context, condition).await?.against_reboot())
 }
 
-/// Who is at work, and what was begun and not finished.
+/// Reports a running package manager, or else the packages whose installation is incomplete.
 async fn begun(context: &Context, condition: Condition) -> Result<Unfinished, WorkloadError> {
     if condition.at_work.is_some() {
         return Ok(Unfinished { at_work: condition.at_work, ..Unfinished::default() });
     }
-    // The next boot starts another system, with packages of its own.
+    // Broken packages do not matter if the next boot starts another system, which has its own
+    // packages.
     if evidence::leaves_packages(&context.layout).await {
         return Ok(Unfinished::default());
     }
@@ -90,7 +87,8 @@ async fn begun(context: &Context, condition: Condition) -> Result<Unfinished, Wo
     Ok(Unfinished { broken, outlived, ..Unfinished::default() })
 }
 
-/// What is broken, and what of it the machine has started with.
+/// Splits the broken packages into those that block a reboot and those that the machine has already
+/// booted with.
 async fn judge(
     context: &Context,
     condition: Condition,
@@ -123,29 +121,29 @@ fn remember(before: Option<&Memory>, boot: BootId, broken: &[Broken]) -> Memory 
     Memory { schema: SCHEMA, boot, broken, outlived }
 }
 
-/// How long ago somebody else changed packages, if it is not long ago. A clock that was set since tells
-/// nothing: then it is taken for long.
+/// Returns the seconds since another program changed packages, if that was within the quiet period.
+/// If the clock has been changed since, the change counts as old.
 fn by_others(layout: &Layout, changed: &Changed) -> Option<u64> {
     let ours: Option<Own> = state_file::read(&own(layout), SCHEMA).unwrap_or_default();
     let since = clock::wall().as_second().abs_diff(changed.at);
     (since < QUIET && ours.is_none_or(|ours| ours.mark != changed.mark)).then_some(since)
 }
 
-/// A transaction of ours has ended: what it has changed nobody has to wait for.
+/// Records the latest package change as lockkeeper's own, so that it does not start a quiet period.
 pub(crate) async fn note_own(layout: &Layout) {
     let noted = match package_manager::condition(layout).await {
         Ok(Condition { changed: Some(Changed { mark, .. }), .. }) => {
             state_file::write(&own(layout), &Own { schema: SCHEMA, mark })
         }
         Ok(_) => Ok(()),
-        Err(error) => return tracing::warn!("packages cannot be looked at: {}", chain(&error)),
+        Err(error) => return tracing::warn!("cannot inspect the state of the packages: {}", chain(&error)),
     };
     if let Err(error) = noted {
-        tracing::warn!("the end of the transaction is not noted: {}", chain(&error));
+        tracing::warn!("cannot record the end of the transaction: {}", chain(&error));
     }
 }
 
-/// Stands for what is installed. `None` while a package is broken.
+/// Returns a hash of all installed package versions, or `None` while a package is broken.
 async fn installed(layout: &Layout) -> Option<String> {
     let versions = package_manager::of(layout).ok()?.installed().await.ok()?;
     let mut hash = Sha256::new();
@@ -171,7 +169,7 @@ mod tests {
         assert!(first.outlived.is_empty());
         let again = remember(Some(&first), boot("a"), &broken(&["old", "kernel"]));
         assert!(again.outlived.is_empty());
-        // A soft-reboot starts no kernel.
+        // A soft-reboot keeps the kernel, so it does not prove that the machine can boot.
         let softly = remember(Some(&again), boot("a+1"), &broken(&["old", "kernel"]));
         assert!(softly.outlived.is_empty());
         let next = remember(Some(&softly), boot("b"), &broken(&["old", "new"]));

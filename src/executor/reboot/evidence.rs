@@ -1,4 +1,5 @@
-//! `RebootEvidence`: does what is installed wait for a reboot, or another root?
+//! The `RebootEvidence` method: determines whether installed packages, a snapshot rollback or a
+//! system image need a reboot to take effect.
 
 pub use lockkeeper_core::workloads::health::combine;
 use lockkeeper_core::{error::chain, workloads::health::Evidence};
@@ -6,11 +7,12 @@ use lockkeeper_host::{forgets, layout::Layout};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{package_manager, snapshot};
 
-/// Asks the system's package manager, and compares the root that is mounted, and the system that runs,
-/// with those that the next boot starts.
+/// Determines whether a reboot is needed. Queries the package manager, and compares the running
+/// root file system and system image with those of the next boot.
 pub async fn reboot_evidence(layout: &Layout) -> Evidence {
     if let Some(why) = forgets::volatile(layout) {
-        // After a boot it would ask for the same again, and not know that it has.
+        // A volatile system would request the same reboot after every boot, with no record of the
+        // previous one.
         return Evidence::Unknown { why: why.to_string() };
     }
     let packages = match package_manager::of(layout) {
@@ -20,14 +22,15 @@ pub async fn reboot_evidence(layout: &Layout) -> Evidence {
     combine([packages, root(layout).await, image_plan::evidence(layout)])
 }
 
-/// Does the next boot leave what is installed, for the root or the system from before? How whole these
-/// packages are says nothing of it then.
+/// Returns whether the next boot starts another root snapshot or system image. The state of the
+/// current packages is then irrelevant to that boot.
 pub(crate) async fn leaves_packages(layout: &Layout) -> bool {
     let leaves = |evidence| matches!(evidence, Evidence::Yes { .. });
     leaves(image_plan::evidence(layout)) || leaves(root(layout).await)
 }
 
-/// A rollback by snapshot is gone with the next boot.
+/// Reports a needed reboot if a snapshot rollback is pending, because it takes effect only at the
+/// next boot.
 async fn root(layout: &Layout) -> Evidence {
     match snapshot::left_behind(layout).await {
         Ok(None) => Evidence::No,

@@ -1,5 +1,5 @@
-//! Reboots by kexec: what would be started, and how it went the last time. A kernel that was started so
-//! and did not come up is not started so again, so that is written down before the request.
+//! Reboots by kexec. Each attempt is stored before the reboot is requested, so that a kernel that
+//! failed to come up by kexec is not started that way again.
 
 use lockkeeper_boot::{
     boot_loader::{self, LoaderError, Start},
@@ -16,7 +16,8 @@ use tracing::{info, warn};
 
 use crate::{context::Context, error::WorkloadError};
 
-/// The note and the boot that it was read in. What has become of a request is told by the boot after it.
+/// Loads the kexec state, updates it with the outcome of the last attempt, and returns it with the
+/// current boot id. The outcome follows from how the current kernel was started.
 fn noted(context: &Context) -> Result<(Note, BootId), WorkloadError> {
     let now = BootId(boot::boot_id()?);
     let before: Note = state_file::read(&context.kexec, SCHEMA)?.unwrap_or_default();
@@ -41,7 +42,7 @@ fn keep(context: &Context, note: &Note) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// Why no kernel may be started by kexec.
+/// The reason why kexec cannot be used for the next reboot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoKexec {
     #[error(transparent)]
@@ -54,7 +55,7 @@ pub(crate) enum NoKexec {
     Earlier(KexecObstacle),
 }
 
-/// What would be started.
+/// Returns the kernel that a kexec reboot would start, or why kexec cannot be used.
 pub fn next(context: &Context) -> Result<Start, NoKexec> {
     if let Some(why) = kexec::obstacle(&context.layout) {
         return Err(NoKexec::Machine(why));
@@ -67,16 +68,17 @@ pub fn next(context: &Context) -> Result<Start, NoKexec> {
     }
 }
 
-/// Sees what has become of the last one. A note that cannot be read keeps kexec from being used, and
-/// nothing else.
+/// Records the outcome of the last kexec reboot. An unreadable state file disables kexec, but is
+/// otherwise harmless.
 pub fn settle(context: &Context) {
     if let Err(error) = noted(context) {
-        warn!("no reboot by kexec: {}", chain(&error));
+        warn!("kexec will not be used: {}", chain(&error));
     }
 }
 
-/// Forgets the kernel that a process before this one has loaded, if it died before it could ask for the
-/// reboot: somebody else's reboot is not to start it, nor to be taken for one of its own.
+/// Unloads a kernel that an earlier executor process loaded before it died without requesting the
+/// reboot. Otherwise an unrelated reboot would start that kernel, or be mistaken for lockkeeper's
+/// kexec attempt.
 pub async fn forget(context: &Context) {
     let Ok((note, now)) = noted(context) else { return };
     if !note.may_be_loaded(&now) {
@@ -88,14 +90,14 @@ pub async fn forget(context: &Context) {
             if (!kexec::is_loaded(context.layout.root()) || unload(context).await)
                 && let Err(error) = keep(context, &note.withdrawn())
             {
-                warn!("that no kernel is loaded cannot be noted: {}", chain(&error));
+                warn!("cannot record that the kexec kernel is unloaded: {}", chain(&error));
             }
         }
         Err(error) => warn!("the kernel for kexec stays loaded: {}", chain(&error)),
     }
 }
 
-/// Whether no kernel is loaded any more.
+/// Unloads the kexec kernel and returns whether that succeeded.
 async fn unload(context: &Context) -> bool {
     let unloaded = kexec::unload(context.systemd.bus(), &context.layout).await;
     if let Err(error) = &unloaded {
@@ -104,13 +106,14 @@ async fn unload(context: &Context) -> bool {
     unloaded.is_ok()
 }
 
-/// Loads the kernel and asks logind for the reboot. That it was asked for is durable before it is.
+/// Stores the attempt durably, then loads the kernel and requests a kexec reboot from logind.
 pub async fn leave(context: &Context, next: &Start) -> Result<Rebooting, WorkloadError> {
     let (note, now) = noted(context)?;
     let note = note.asking(now, next.kernel.display().to_string());
     keep(context, &note)?;
     let answer = ask(context, next).await;
-    // Whoever asks for a reboot next does not mean this kernel. What stays loaded may come up all the same.
+    // Unload the kernel, so that an unrelated reboot does not start it. If unloading fails, keep
+    // the attempt stored, because the kernel may still be started.
     if !matches!(answer, Ok(Rebooting::Accepted)) && unload(context).await {
         keep(context, &note.taken_back())?;
     }
@@ -119,6 +122,6 @@ pub async fn leave(context: &Context, next: &Start) -> Result<Rebooting, Workloa
 
 async fn ask(context: &Context, next: &Start) -> Result<Rebooting, WorkloadError> {
     kexec::load(context.systemd.bus(), &context.layout, next).await?;
-    info!("asking for a reboot by kexec of {}: {}", next.kernel.display(), next.options);
+    info!("requesting a kexec reboot into {}: {}", next.kernel.display(), next.options);
     Ok(context.systemd.reboot_by_kexec().await?)
 }

@@ -1,4 +1,5 @@
-//! Finding out whether a reboot is needed, and making it.
+//! Determines whether the node needs a reboot, and performs it as a full reboot, a kexec or a
+//! soft-reboot.
 
 pub mod evidence;
 pub(crate) mod kexec;

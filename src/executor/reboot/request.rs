@@ -1,4 +1,5 @@
-//! `Reboot`: once per boot, and only with nobody against it.
+//! The `Reboot` method: requests a reboot from logind, at most once per boot and only if nothing
+//! blocks it.
 
 use lockkeeper_api::executor::RebootReport;
 use lockkeeper_boot::kexec::takes_all_reboots;
@@ -13,9 +14,9 @@ use super::{
 };
 use crate::{context::Context, error::WorkloadError, packages::unfinished, workloads::record};
 
-/// Asks logind to reboot, if `boot_id` is still the running boot: a request that was delayed, or
-/// given twice, never reboots the next boot. By a short way where that is allowed and enough, and no
-/// person has asked for it.
+/// Requests a reboot from logind if `boot_id` is still the current boot, so that a delayed or
+/// repeated request never reboots the machine twice. Uses a soft-reboot or kexec if that is allowed
+/// and sufficient, unless an admin requested the reboot.
 pub async fn reboot(
     context: &Context,
     boot_id: &str,
@@ -26,7 +27,7 @@ pub async fn reboot(
     }
     let against = image_plan::against_reboot(&context.layout);
     if let Some(reason) = against.map_err(WorkloadError::Slots)? {
-        warn!("no reboot: {reason}");
+        warn!("refusing to reboot: {reason}");
         return Ok(RebootReport::Refused { reason: reason.to_string() });
     }
     if let Some(refused) = packages_forbid(context).await? {
@@ -39,20 +40,20 @@ pub async fn reboot(
             RebootReport::Accepted
         }
         Rebooting::Refused(reason) => {
-            warn!("the reboot is refused: {reason}");
+            warn!("the reboot was refused: {reason}");
             RebootReport::Refused { reason }
         }
     })
 }
 
-/// The refusal of any reboot in the middle of somebody's installation. What forbade it before the node was
-/// drained may have come since.
+/// Returns a refusal if a package installation is running or incomplete. This was checked before
+/// the drain, but an installation may have started since.
 pub(crate) async fn packages_forbid(
     context: &Context,
 ) -> Result<Option<RebootReport>, WorkloadError> {
     let reason = unfinished::against_reboot(context).await?;
     Ok(reason.map(|reason| {
-        warn!("no reboot: {reason}");
+        warn!("refusing to reboot: {reason}");
         RebootReport::Refused { reason: reason.to_string() }
     }))
 }
@@ -71,20 +72,21 @@ async fn leave(context: &Context, requester: Requester) -> Result<Rebooting, Wor
     };
     match short {
         Some(Ok(answer)) => return Ok(answer),
-        // Where it is under way all the same, logind says so to the next request.
-        Some(Err(error)) => warn!("no short way, so a full reboot: {}", chain(&error)),
+        // If the fast reboot is in progress despite the error, logind reports that for the next
+        // request.
+        Some(Err(error)) => warn!("fast reboot failed, falling back to a full reboot: {}", chain(&error)),
         None => {}
     }
     if takes_all_reboots(&context.layout) {
-        warn!("kexec-tools may make it one by kexec: LOAD_KEXEC in /etc/default/kexec");
+        warn!("kexec-tools may turn this reboot into a kexec: see LOAD_KEXEC in /etc/default/kexec");
     }
     Ok(context.systemd.reboot().await?)
 }
 
-/// That it was asked for is durable before it is.
+/// Stores the soft-reboot attempt durably, then requests it from logind.
 async fn softly(context: &Context, seen: soft::Seen) -> Result<Rebooting, WorkloadError> {
     let before = soft::note(context, seen).await?;
-    info!("asking for a soft-reboot");
+    info!("requesting a soft-reboot");
     let answer = context.systemd.soft_reboot().await?;
     if matches!(answer, Rebooting::Refused(_)) {
         soft::take_back(context, before.as_ref())?;

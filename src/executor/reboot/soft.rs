@@ -1,5 +1,6 @@
-//! Which way a reboot takes, and what the last soft-reboot has answered. `/run` outlives it, and with it
-//! Debian's flag that asks for a reboot, so what it was made for is written down.
+//! Chooses between a soft-reboot, kexec and a full reboot. Debian's `/run/reboot-required` flag
+//! survives a soft-reboot, so the reasons that each soft-reboot resolved are stored in a state
+//! file.
 
 use lockkeeper_boot::{boot_files, boot_loader::Start};
 use lockkeeper_config as config;
@@ -24,34 +25,35 @@ use crate::{context::Context, error::WorkloadError};
 
 const SCHEMA: u32 = 1;
 
-/// The last soft-reboot that was asked for.
+/// The stored description of the last requested soft-reboot.
 #[derive(Serialize, Deserialize)]
 pub struct Note {
     schema: u32,
-    /// The boot it was to end.
+    /// The boot during which the soft-reboot was requested.
     boot: BootId,
-    /// What asked for it; empty once it is seen to have helped.
+    /// The reasons for the soft-reboot. Cleared once they are seen to be resolved.
     reasons: Vec<String>,
-    /// Debian's flag, as it was.
+    /// The fingerprint of Debian's `reboot-required` flag before the soft-reboot.
     flag: Option<String>,
 }
 
 impl Note {
-    /// It has come: userspace has restarted, and the kernel has not.
+    /// Returns whether the soft-reboot has happened: userspace has restarted under the same kernel.
     fn has_come(&self, now: &BootId) -> bool {
         self.boot != *now && self.boot.same_kernel(now)
     }
 }
 
-/// The note, if it is about this boot of the kernel: a full reboot answers everything.
+/// Loads the last soft-reboot attempt, with the current boot id. Ignores an attempt from before the
+/// last full reboot, which resolves all reboot reasons.
 async fn noted(context: &Context) -> Result<Option<(Note, BootId)>, WorkloadError> {
     let now = context.systemd.this_boot().await?;
     let note: Option<Note> = state_file::read(&context.soft_reboot, SCHEMA)?;
     Ok(note.filter(|note| note.boot.same_kernel(&now)).map(|note| (note, now)))
 }
 
-/// Is a reboot needed? `packages`: what packages and the root file system say. A flag that is as it
-/// was before a soft-reboot for its sake is answered.
+/// Determines whether a reboot is needed, from the evidence of `packages` and of stale services. A
+/// `reboot-required` flag that is unchanged since a soft-reboot handled it is ignored.
 pub async fn evidence(
     context: &Context,
     packages: Evidence,
@@ -82,30 +84,31 @@ async fn unanswered(context: &Context, packages: Evidence) -> Result<Evidence, W
     Ok(if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } })
 }
 
-/// What was seen when it was decided how a reboot is made.
+/// The facts collected while choosing the reboot method, which are needed to perform the reboot.
 pub struct Seen {
-    /// All that asks for it.
+    /// All reasons for the reboot.
     reasons: Vec<String>,
     flag: Option<String>,
-    /// What kexec is to start, if that is the way.
+    /// The kernel to start, if kexec was chosen.
     pub next: Option<Start>,
 }
 
-/// Who asks for a reboot.
+/// The origin of a reboot request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Requester {
-    /// The update cycle.
+    /// The automatic update cycle requested the reboot.
     Cycle,
-    /// A person, by hand.
+    /// An administrator requested the reboot manually.
     Person,
 }
 
-/// How the reboot is made, and by what that was decided; `None` where there is no choice.
+/// Chooses the reboot method and returns it with the facts behind the choice. Returns `None` if
+/// only full reboots are allowed.
 pub async fn way(context: &Context, requester: Requester) -> Option<(Way, Seen)> {
     if allowed(context) == Fast::Never {
         return None;
     }
-    // First: what is added after this look is not answered.
+    // Read the flag first, so that a reason added during the scan is not later treated as resolved.
     let flag = flag::fingerprint(&context.layout);
     let stale = stale::report(context).await;
     let packages = evidence::reboot_evidence(&context.layout).await;
@@ -113,7 +116,8 @@ pub async fn way(context: &Context, requester: Requester) -> Option<(Way, Seen)>
     Some((way, Seen { reasons, flag, next }))
 }
 
-/// What people should know of the reboot that is asked for, where there is a choice.
+/// Returns a verdict that tells administrators which method the pending reboot would use. Returns
+/// `None` if no reboot is needed or only full reboots are allowed.
 pub(crate) async fn outlook(
     context: &Context,
     packages: &Evidence,
@@ -130,12 +134,13 @@ pub(crate) async fn outlook(
     Some(decide(context, &packages, stale, Requester::Cycle).await.way.verdict())
 }
 
-/// What root's configuration allows; one that cannot be read allows nothing.
+/// Returns the `reboot.fast` setting. An unreadable configuration allows only full reboots.
 fn allowed(context: &Context) -> Fast {
     config::load(&context.config).map_or(Fast::Never, |loaded| loaded.settings.reboot.fast)
 }
 
-/// A way, all that asks for the reboot, and what kexec is to start if that is the way.
+/// The chosen reboot method, the reasons for the reboot, and the kernel to start if the method is
+/// kexec.
 struct Decided {
     way: Way,
     reasons: Vec<String>,
@@ -170,15 +175,15 @@ async fn decide(
     })
 }
 
-/// What of the machine is against a soft-reboot.
+/// Returns why the state of this machine rules out a soft-reboot, if it does.
 async fn obstacle(context: &Context) -> Option<String> {
     match image_slots::is_on_trial(context.layout.root()) {
         Ok(false) => {}
-        Ok(true) => return Some("a slot is being tried".to_owned()),
-        Err(error) => return Some(format!("/run/lockkeeper-slots cannot be looked at: {error}")),
+        Ok(true) => return Some("an image slot is on trial".to_owned()),
+        Err(error) => return Some(format!("cannot inspect /run/lockkeeper-slots: {error}")),
     }
     if image_plan::evidence(&context.layout) != Evidence::No {
-        return Some("another system waits for the next boot".to_owned());
+        return Some("the next boot starts another system image".to_owned());
     }
     match context.systemd.soft_reboots().await {
         Ok(Some(_)) => {}
@@ -187,19 +192,19 @@ async fn obstacle(context: &Context) -> Option<String> {
     }
     match context.layout.at("run/nextroot").try_exists() {
         Ok(false) => {}
-        Ok(true) => return Some("/run/nextroot is there, and would become the root".to_owned()),
-        Err(error) => return Some(format!("/run/nextroot cannot be looked at: {error}")),
+        Ok(true) => return Some("/run/nextroot exists and would become the root file system".to_owned()),
+        Err(error) => return Some(format!("cannot inspect /run/nextroot: {error}")),
     }
     let since = boot::kernel_started();
     match since.and_then(|since| boot_files::changed_since(&context.layout.at("boot"), since)) {
         Ok(None) => None,
         Ok(Some(file)) => Some(format!("{file} was changed since the kernel was started")),
-        Err(error) => Some(format!("/boot cannot be looked at: {error}")),
+        Err(error) => Some(format!("cannot inspect /boot: {error}")),
     }
 }
 
-/// Writes down durably that a soft-reboot is asked for, and because of what. Answers with what was
-/// written down before.
+/// Durably stores a soft-reboot attempt with its reasons, and returns the previously stored
+/// attempt.
 pub async fn note(context: &Context, seen: Seen) -> Result<Option<Note>, WorkloadError> {
     let before = state_file::read(&context.soft_reboot, SCHEMA)?;
     let boot = context.systemd.this_boot().await?;
@@ -208,7 +213,8 @@ pub async fn note(context: &Context, seen: Seen) -> Result<Option<Note>, Workloa
     Ok(before)
 }
 
-/// It was refused, so nothing was asked for: what an earlier one has answered still counts.
+/// Restores the previous soft-reboot state after logind refused a request, so that reasons resolved
+/// earlier stay resolved.
 pub(crate) fn take_back(context: &Context, before: Option<&Note>) -> Result<(), WorkloadError> {
     match before {
         Some(note) => state_file::write(&context.soft_reboot, note)?,

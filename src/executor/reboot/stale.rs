@@ -1,4 +1,5 @@
-//! Services that use files which an update has replaced: shown, restarted, or a reason for a reboot.
+//! Handles stale services, which still use files that an update replaced: reports them, restarts
+//! them, or counts them as a reason to reboot.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,12 +16,12 @@ use tracing::{info, warn};
 
 use crate::{context::Context, error::WorkloadError, workloads::record_file};
 
-/// How long all services together may take to restart.
+/// The total time allowed for restarting all stale services.
 const RESTARTING: Duration = Duration::from_secs(300);
 /// How long systemd may take to re-execute itself.
 const REEXECUTING: Duration = Duration::from_secs(60);
 
-/// What uses old files now, and what is to become of it.
+/// Lists the services that use replaced files, with the action planned for each.
 pub async fn report(context: &Context) -> Result<Report, WorkloadError> {
     Ok(look(context).await?.0)
 }
@@ -37,8 +38,8 @@ async fn look(context: &Context) -> Result<(Report, BTreeMap<String, Facts>), Wo
     Ok(stale::look(&context.systemd, &rules, &done).await?)
 }
 
-/// Does a service ask for a reboot because it uses old files and cannot be restarted? A look that
-/// failed, or did not see every process, is no reason against one.
+/// Determines whether a reboot is needed because a stale service cannot be restarted. A failed or
+/// incomplete scan yields `Unknown`, never `No`.
 #[must_use]
 pub fn evidence(report: &Result<Report, WorkloadError>) -> Evidence {
     match report {
@@ -47,16 +48,16 @@ pub fn evidence(report: &Result<Report, WorkloadError>) -> Evidence {
             (reasons, _) if !reasons.is_empty() => Evidence::Yes { reasons },
             (_, 0) => Evidence::No,
             (_, hidden) => {
-                Evidence::Unknown { why: format!("{hidden} process(es) cannot be looked at") }
+                Evidence::Unknown { why: format!("{hidden} process(es) cannot be inspected") }
             }
         },
     }
 }
 
-/// After an update without a reboot: has systemd re-execute itself, and restarts what uses old
-/// files and can be restarted; the agent, which waits for the answer, last. What does not come up
-/// again is logged, and left to `Verify` to judge. Without an update, or when the node has rebooted
-/// since, nothing is done. Answers with what is left.
+/// Re-executes systemd and restarts stale services after an update without a reboot, and returns
+/// the services that are still stale. The agent is restarted last, because it waits for the reply.
+/// Failed restarts are logged and left for `Verify` to detect. Does nothing if the plan never
+/// started or the node has rebooted since.
 pub async fn restart(context: &Context, plan: &PlanId) -> Result<Report, WorkloadError> {
     let record = record_file::load(context)?;
     let boot = context.systemd.this_boot().await?;
@@ -68,7 +69,7 @@ pub async fn restart(context: &Context, plan: &PlanId) -> Result<Report, Workloa
     }
     if report.with(Fate::Reexecute).next().is_some() {
         restarted::note(&context.restarted, &[MANAGER.to_owned()])?;
-        info!("systemd uses files that were replaced: it re-executes itself");
+        info!("systemd uses files that were replaced: re-executing it");
         if let Err(error) = context.systemd.reexecute(REEXECUTING).await {
             warn!("systemd did not re-execute itself: {}", chain(&error));
         }
@@ -84,13 +85,13 @@ pub async fn restart(context: &Context, plan: &PlanId) -> Result<Report, Workloa
     self::report(context).await
 }
 
-/// Restarts units, systemd knowing the order, and waits for each.
+/// Restarts units and waits for all of them. systemd determines the order.
 async fn restart_units(context: &Context, names: &[String]) -> Result<(), WorkloadError> {
     if names.is_empty() {
         return Ok(());
     }
     restarted::note(&context.restarted, names)?;
-    info!("restarting what uses files that were replaced: {}", names.join(", "));
+    info!("restarting services that use replaced files: {}", names.join(", "));
     for (name, end) in context.systemd.restart(names, RESTARTING).await? {
         if end != Started::Done {
             warn!("{name} could not be restarted: {end}");
@@ -99,7 +100,8 @@ async fn restart_units(context: &Context, names: &[String]) -> Result<(), Worklo
     Ok(())
 }
 
-/// Another set of files is coming: what was restarted for the last one may be restarted for it.
+/// Clears the list of restarted services, so that they can be restarted again for the next update
+/// or rollback.
 pub fn forget(context: &Context) -> Result<(), WorkloadError> {
     Ok(restarted::forget(&context.restarted)?)
 }

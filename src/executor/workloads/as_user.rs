@@ -1,8 +1,8 @@
-//! The part of recording, restoring and verifying that is done as a user: a process with nothing but that
-//! user's rights, which talks to the user's own service manager and container engines.
+//! The per-user helper process that records, restores and verifies rootless workloads. It runs with
+//! only that user's privileges, and talks to the user's service manager and container engines.
 //!
-//! It is told what to do on its standard input and answers on its standard output, once. It does what the
-//! executor does for the system, by the same code.
+//! The helper reads one request from standard input and writes one response to standard output. It
+//! uses the same code as the executor uses for system workloads.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -21,39 +21,34 @@ use super::{
 };
 use crate::{context::Context, error::WorkloadError};
 
-/// No order is longer.
+/// The maximum size of a request to the per-user helper.
 const LONGEST: u64 = 8 << 20;
-/// A call to the user's manager or bus takes this long at most.
+/// The timeout for a call to the user's service manager or bus.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// A user's process could not do its work.
+/// A failure of the per-user helper process.
 #[derive(Debug, thiserror::Error)]
 pub enum AsUserError {
-    /// It is not started by hand.
-    #[error("this is a user's part of lockkeeper-executor: root has none")]
+    /// The helper was started as root. It is not meant to be run manually.
+    #[error("this internal subcommand handles a user's workloads and must not run as root")]
     Root,
-    /// Standard input or output.
-    #[error("the order cannot be read, or not be answered")]
+    #[error("cannot read the request or write the response")]
     Io(#[from] io::Error),
-    /// The order, or the answer.
-    #[error("the order or its answer is no such document")]
+    #[error("the request or the response is not a valid document")]
     Document(#[from] serde_json::Error),
-    /// There is no bus.
     #[error(
         "the user's bus {address} cannot be reached (Debian: it comes with the package dbus-user-session)"
     )]
     Bus {
-        /// Where it should be.
         address: String,
-        /// Why not.
         source: zbus::Error,
     },
-    /// The work itself.
     #[error(transparent)]
     Work(#[from] WorkloadError),
 }
 
-/// Does what the standard input says, as the user this process belongs to.
+/// The entry point of the per-user helper: handles the request on standard input as the current
+/// user.
 pub async fn main() -> Result<(), AsUserError> {
     let uid = geteuid();
     if uid.is_root() {
@@ -62,7 +57,7 @@ pub async fn main() -> Result<(), AsUserError> {
     let mut text = Vec::new();
     io::stdin().take(LONGEST).read_to_end(&mut text)?;
     let order: Order = serde_json::from_slice(&text)?;
-    // logind makes it, and gives it to the user alone.
+    // logind creates the runtime directory, and only the user can access it.
     let runtime = PathBuf::from(format!("/run/user/{}", uid.as_raw()));
     let answer = work(&runtime, order).await;
     let answer = answer.unwrap_or_else(|error| Answer::Unable(chain(&error)));
@@ -78,7 +73,7 @@ async fn work(runtime: &Path, order: Order) -> Result<Answer, AsUserError> {
     let Order { task, ignore, stop_resurrected, start_anyway, managers } = order;
     let resurrected = if stop_resurrected { Resurrected::Stop } else { Resurrected::Report };
     let systemd = Systemd::of_user(bus, runtime.to_owned());
-    // It has no files of its own, and no users below it.
+    // The helper keeps no state files and manages no other users.
     let context = Context::new(runtime, systemd, Vec::new(), Path::new("/"));
     let users = Vec::new();
     let context = context.with_workloads(Workloads { ignore, resurrected, users, start_anyway });

@@ -1,8 +1,9 @@
-//! systemd's own verdict on a boot: whether boot-complete.target is reached.
+//! The health check that uses systemd's own assessment of a boot: whether `boot-complete.target` is
+//! reached.
 //!
-//! Nothing need pull it in, and then nobody would ever reach it: it is started where that has not been
-//! tried. What is required for it is not tried again once it has failed: that is the admin's to fix, and
-//! others may act on each failure.
+//! No unit has to pull the target in, so the check starts it if that has not been tried yet.
+//! Required units that have failed are not retried: the admin must fix them, and other tools may
+//! react to each failure.
 
 use std::time::Duration;
 
@@ -18,16 +19,17 @@ use lockkeeper_systemd::{SystemdError, jobs::Started};
 use crate::context::Context;
 
 const TARGET: &str = "boot-complete.target";
-/// Ours, by which the target waits for this very verdict.
+/// lockkeeper's own unit, which makes `boot-complete.target` wait for lockkeeper's health check.
 const OWN: &str = "lockkeeper-boot-complete.service";
-/// What is required may take this long; then another look sees what has come of it.
+/// How long to wait for the units that the target requires. A later check picks up slower results.
 const STARTING: Duration = Duration::from_secs(60);
 
-/// What it says of the node.
+/// Checks whether `boot-complete.target` is reached, and returns the result as a required health
+/// check.
 pub(crate) async fn look(context: &Context) -> Finding {
     let answer = match answer(context).await {
         Ok(answer) => answer,
-        Err(error) => Answer::Unable(format!("{TARGET} cannot be looked at: {}", chain(&error))),
+        Err(error) => Answer::Unable(format!("cannot query {TARGET}: {}", chain(&error))),
     };
     Finding { name: TARGET.to_owned(), required: true, answer }
 }
@@ -38,8 +40,8 @@ async fn answer(context: &Context) -> Result<Answer, SystemdError> {
     let required = systemd.required(TARGET).await?;
     if required.iter().any(|name| name == OWN) {
         return Ok(Answer::Unable(format!(
-            "{TARGET} waits for lockkeeper ({OWN} is enabled), and lockkeeper for it \
-             (verify.boot_complete): one of the two has to go"
+            "{TARGET} waits for lockkeeper ({OWN} is enabled), and lockkeeper waits for the target \
+                (verify.boot_complete): disable one of the two"
         )));
     }
     let failed =
@@ -57,12 +59,12 @@ fn not_reached(why: &str) -> Answer {
     Answer::Bad(format!("{TARGET} is not reached: {why}"))
 }
 
-/// How far the target is.
+/// Whether `boot-complete.target` is reached, not reached, or has not been started yet.
 #[derive(Debug, PartialEq, Eq)]
 enum Stand {
     Reached,
     Not(String),
-    /// Nobody has asked for it, and nothing speaks against it.
+    /// The target has not been started, and none of the units that it requires has failed.
     Untried,
 }
 
@@ -72,7 +74,7 @@ fn stand(target: &Unit, failed: &[String]) -> Stand {
         _ if target.load != "loaded" => Stand::Not(format!("it is {}", target.load)),
         _ if !failed.is_empty() => Stand::Not(failed.join(", ")),
         "inactive" if !target.busy => Stand::Untried,
-        _ => Stand::Not("what it requires is still being started".to_owned()),
+        _ => Stand::Not("the units it requires are still starting".to_owned()),
     }
 }
 
@@ -106,7 +108,7 @@ mod tests {
             stand(&target("inactive", false), &failed),
             Stand::Not("a.service is failed (exit-code)".to_owned())
         );
-        let still = Stand::Not("what it requires is still being started".to_owned());
+        let still = Stand::Not("the units it requires are still starting".to_owned());
         assert_eq!(stand(&target("inactive", true), &[]), still);
         let masked = Unit { load: "masked".to_owned(), ..target("inactive", false) };
         assert_eq!(stand(&masked, &[]), Stand::Not("it is masked".to_owned()));

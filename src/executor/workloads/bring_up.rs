@@ -1,4 +1,5 @@
-//! Starting containers: several at a time, each when those it needs have come far enough.
+//! Starts recorded containers concurrently during a restore, each as soon as its dependencies are
+//! started or healthy.
 
 use std::time::Duration;
 
@@ -21,25 +22,25 @@ use tracing::{info, warn};
 use super::{neighbours::start_in_place, seen::Seen};
 use crate::context::Context;
 
-/// So many are started at once: an engine that is at it by itself starts all at once.
+/// How many containers are started at once. An engine that starts containers by itself starts all
+/// of them at once.
 const LANES: usize = 12;
-/// How long all together may take.
+/// The total time allowed for starting all containers.
 const TOGETHER: Duration = Duration::from_secs(600);
-/// How long others wait for a container to be healthy that has no time limit of its own.
+/// How long dependents wait for a container without its own health timeout to become healthy.
 const HEALTHY: Duration = Duration::from_secs(120);
-/// How often it is looked at meanwhile.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// One thing under way.
+/// One step in starting a container, which is identified by its index in the workload record.
 #[derive(Clone, Copy)]
 enum Task {
     Start(usize),
     AwaitHealth(usize),
 }
 
-/// Starts those of `places` that are down, and what they need, begun in the order of before. What a container needs and does not get holds
-/// it up for a time only: then it is started all the same, as its engine would have done. Answers
-/// with what was started.
+/// Starts the stopped containers at `indices` in the record, and their dependencies, in their
+/// original start order. If a dependency does not come up in time, the container is started anyway,
+/// as its engine would do. Returns the started containers.
 pub(crate) async fn bring_up(
     context: &Context,
     seen: &Seen,
@@ -88,7 +89,7 @@ pub(crate) async fn bring_up(
     }
 }
 
-/// Does one thing; with a start, whether it runs now because of that.
+/// Runs one startup step. For a start, the flag tells whether this step started the container.
 async fn work(context: &Context, seen: &Seen, record: &Record, task: Task) -> (Task, bool) {
     let done = match task {
         Task::Start(at) => start(context, seen, record, &record.containers[at]).await,
@@ -108,7 +109,7 @@ async fn start(
     }
     let WorkloadState::Down(why) = seen.observed.container(recorded) else { return false };
     let Some(client) = seen.clients.get(&recorded.engine) else { return false };
-    // A unit started just now, or another container, may have brought it up meanwhile.
+    // A unit or another container may have started this container in the meantime.
     if matches!(client.inspect(&recorded.name).await, Ok(Some(now)) if now.running) {
         return false;
     }
@@ -127,13 +128,13 @@ async fn start(
         Ok(Some(now)) if now.running => return true,
         Ok(Some(now)) => format!("{} (exit status {})", now.status, now.exit_code),
         Ok(None) => "gone".to_owned(),
-        Err(error) => format!("not to be seen: {}", chain(&error)),
+        Err(error) => format!("in an unknown state: {}", chain(&error)),
     };
     warn!("{recorded} was started and is {now}");
     false
 }
 
-/// Waits until a container that others need is healthy, or cannot become it any more.
+/// Waits until a container that others depend on is healthy, has stopped, or has timed out.
 async fn await_health(seen: &Seen, recorded: &RecordedContainer) -> bool {
     let limit = recorded.health_timeout_secs.map_or(HEALTHY, Duration::from_secs);
     let deadline = Instant::now() + limit;
@@ -146,7 +147,7 @@ async fn await_health(seen: &Seen, recorded: &RecordedContainer) -> bool {
                 }
             }
             Ok(_) => {
-                warn!("{recorded} does not run: what needs it is started all the same");
+                warn!("{recorded} is not running: starting its dependents anyway");
                 return false;
             }
             Err(error) => warn!("{}", chain(&error)),
@@ -154,7 +155,7 @@ async fn await_health(seen: &Seen, recorded: &RecordedContainer) -> bool {
         if Instant::now() >= deadline {
             let secs = limit.as_secs();
             warn!(
-                "{recorded} is not healthy after {secs} s: what needs it is started all the same"
+                "{recorded} is not healthy after {secs} s: starting its dependents anyway"
             );
             return false;
         }

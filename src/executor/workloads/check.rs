@@ -1,4 +1,5 @@
-//! One of the admin's checks, ready to be run.
+//! The description of a single configured health check. The `checks` module collects and runs the
+//! checks.
 
 use std::{fmt::Display, time::Duration};
 
@@ -6,42 +7,41 @@ use lockkeeper_config::probes::Probe;
 use lockkeeper_core::workloads::check::{Answer, Finding};
 use lockkeeper_systemd::scripts::Unrunnable;
 
-/// What the failure of a check means.
+/// Whether a failing health check makes the node unhealthy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Weight {
-    /// The node is not healthy.
+    /// A failure of the check makes the node unhealthy.
     Required,
-    /// It is only reported.
+    /// A failure of the check is only logged.
     Wanted,
 }
 
-/// One check to be made.
+/// A configured health check, ready to run.
 pub(crate) enum Check {
-    /// A program.
     Program(Program),
-    /// A probe.
+    /// An HTTP, TCP or command probe from the configuration.
     Probe(Probe),
-    /// Whether boot-complete.target is reached.
+    /// Checks whether `boot-complete.target` is reached.
     BootComplete,
-    /// One that cannot be made, and why.
+    /// A check that cannot be run, with the reason.
     Unable(Finding),
 }
 
-/// A program that says by its exit status how the node is.
+/// A health check program, which reports the node's health through its exit status.
 pub(crate) struct Program {
-    /// `check 10-disk.sh`
+    /// The check's name in reports, such as `check 10-disk.sh`.
     pub name: String,
-    /// Whether it counts.
+    /// Whether a failure of this check makes the node unhealthy.
     pub required: bool,
-    /// `lockkeeper-check-10-disk.sh.service`
+    /// The transient unit that runs the check, such as `lockkeeper-check-10-disk.sh.service`.
     pub unit: String,
-    /// The whole path, and arguments.
+    /// The program's absolute path, followed by its arguments.
     pub argv: Vec<String>,
-    /// It may take this long.
     pub limit: Duration,
 }
 
-/// A check by a program; by none, where it may not be executed.
+/// Creates a health check that runs `argv`, or an unrunnable check if the program may not be
+/// executed.
 pub(crate) fn program_check(
     name: String,
     weight: Weight,
@@ -56,7 +56,7 @@ pub(crate) fn program_check(
     }
 }
 
-/// A check that may not be executed.
+/// Creates the health check for a program that may not be executed, which reports the reason.
 pub(crate) fn cannot_run(name: String, weight: Weight, why: &dyn Display) -> Check {
     let text = format!("{name} cannot be run: {why}");
     unable(name, weight, text)

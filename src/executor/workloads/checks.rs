@@ -1,5 +1,6 @@
-//! The admin's own checks: programs in `health.d`, those of greenboot and of health-checker, the probes of
-//! the configuration, and systemd's boot-complete.target. Several run at a time, and all of them together no longer than a while.
+//! Runs the administrator's health checks: programs in `health.d`, greenboot and health-checker
+//! scripts, configured probes, and `boot-complete.target`. Checks run concurrently, under a shared
+//! deadline.
 
 use std::{path::Path, time::Duration};
 
@@ -25,34 +26,35 @@ use super::{
 };
 use crate::context::Context;
 
-/// Runs at once.
 const AT_ONCE: usize = 4;
-/// All of them together end within this long: a report is awaited.
+/// The total time allowed for all health checks, because the agent is waiting for the report.
 const TOGETHER: Duration = Duration::from_secs(300);
 
-/// Somebody waits for an outlook.
+/// The time allowed for health checks when an admin is waiting for a preview of the workloads.
 const FORESEEN: Duration = Duration::from_secs(15);
 
-/// What all checks say now. One look at a time: each program has one unit.
+/// Runs all health checks and returns their results. Calls are serialised, because each check
+/// program has a fixed unit name.
 pub(crate) async fn look(context: &Context) -> Vec<Finding> {
     let mut told = context.checking.lock().await;
     let checks = all(&context.config);
     let (deadline, slots) = (Instant::now() + TOGETHER, Semaphore::new(AT_ONCE));
     let findings = join_all(checks.into_iter().map(|check| async {
-        // Never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         let _slot = slots.acquire().await;
         make(context, check, deadline).await
     }));
     let findings = findings.await;
     let remarks: Vec<String> = check::remarks(&findings).into_iter().map(str::to_owned).collect();
     for remark in remarks.iter().filter(|remark| !told.contains(remark)) {
-        warn!("{remark}; that is only reported");
+        warn!("{remark}; the check is optional, so this is only logged");
     }
     *told = remarks;
     findings
 }
 
-/// What fails now, and would be held against no update; nothing when that takes too long to be waited for.
+/// Returns the messages of required checks that already fail, and so would not be blamed on an
+/// update. Returns none if the checks exceed `PREVIEW_TIMEOUT`.
 pub(crate) async fn failing_now(context: &Context) -> Vec<String> {
     let findings = tokio::time::timeout(FORESEEN, look(context)).await.unwrap_or_default();
     let bad = findings.into_iter().filter(|finding| finding.required);
@@ -63,7 +65,7 @@ pub(crate) async fn failing_now(context: &Context) -> Vec<String> {
     text.collect()
 }
 
-/// Every check there is below `root`.
+/// Collects all health checks that are configured under `root`.
 fn all(root: &Path) -> Vec<Check> {
     let mut checks = Vec::new();
     let settings = match config::load(root) {
@@ -114,7 +116,7 @@ async fn run(context: &Context, program: &Program, left: Duration) -> Answer {
     let Program { name, unit, argv, limit, .. } = program;
     if left.is_zero() {
         let all = TOGETHER.as_secs();
-        return Answer::Bad(format!("{name} was not begun: the others took {all} s"));
+        return Answer::Bad(format!("{name} was not started: the other checks took {all} s"));
     }
     let arguments: Vec<&str> = argv.iter().skip(1).map(String::as_str).collect();
     let order = Order {

@@ -1,5 +1,5 @@
-//! Why some of what does not run is right not to: somebody has stopped or removed it since the boot, it has done
-//! its work, or it had failed before.
+//! Finds the recorded workloads that are legitimately down: a user stopped or removed them since
+//! the boot, they finished their work, or they had already failed before the update.
 
 use jiff::Timestamp;
 use lockkeeper_containers as containers;
@@ -17,7 +17,8 @@ use tracing::{info, warn};
 use super::seen::Seen;
 use crate::{context::Context, error::WorkloadError};
 
-/// Adds that to what was seen.
+/// Adds to `snapshot` how each stopped workload ended, and which units had already failed before
+/// the update.
 pub(crate) async fn explain(
     context: &Context,
     record: &Record,
@@ -57,7 +58,8 @@ async fn of_units(
     let down: Vec<String> = down.map(|unit| unit.name.clone()).collect();
     let notes = context.systemd.notes(None, &down).await;
     for (name, (end, at)) in ends::ends(&notes, since) {
-        // What was stopped with something else is wanted again with it.
+        // A unit that was stopped only because it is bound to another unit should run again with
+        // that unit.
         if end != End::Stopped || !context.systemd.was_stopped_with_another(&name, at).await? {
             seen.observed.ends.insert(name, end);
         }
@@ -65,8 +67,9 @@ async fn of_units(
     Ok(())
 }
 
-/// When the boot had come so far that it is people who stop things; or, where there was no reboot, when what
-/// packages had stopped was restored. `None` when that is not known.
+/// Returns the time after which a stop counts as a user's decision: when the boot reached
+/// `basic.target`, or, without a reboot, when workloads were restored. Returns `None` if that time
+/// is unknown.
 async fn since(context: &Context, record: &Record) -> Result<Option<Timestamp>, WorkloadError> {
     let restored = if context.systemd.this_boot().await?.0 == record.boot_id {
         context.restored()
@@ -76,7 +79,8 @@ async fn since(context: &Context, record: &Record) -> Result<Option<Timestamp>, 
     Ok(ends::since(record.taken, restored))
 }
 
-/// Since when an engine has been at work; what it has ended itself by being stopped, nobody wanted to end.
+/// Returns when a container engine was started. Containers that stopped earlier went down with the
+/// engine, not by a user's decision.
 async fn awake_since(
     context: &Context,
     engine: Engine,
@@ -87,7 +91,8 @@ async fn awake_since(
     })
 }
 
-/// Writes down what people have stopped or removed, so that it is not started after another boot either.
+/// Marks the workloads that a user stopped or removed in the workload record, so that they also
+/// stay down after another reboot.
 fn dismiss(context: &Context, record: &Record, seen: &Seen) {
     let is_over = |name: &str| {
         let end = seen.observed.ends.get(name);
@@ -117,7 +122,7 @@ fn dismiss(context: &Context, record: &Record, seen: &Seen) {
     match written {
         Ok(news) if news.is_empty() => {}
         Ok(news) => {
-            info!("{}: somebody has ended it since the boot, so it stays down", news.join(", "));
+            info!("{}: stopped or removed manually since the boot, so it stays down", news.join(", "));
         }
         Err(error) => warn!("{}", chain(&error)),
     }

@@ -9,16 +9,19 @@ use tracing::info;
 use super::{look::look_closely, record_file};
 use crate::{context::Context, error::WorkloadError};
 
-/// How long services may take to start here. `Verify` waits for slower ones.
+/// How long to wait for on-demand services that are started after a rollback. `Verify` waits for
+/// slower ones.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Before a rollback: a start limit would make the previous version's postinst fail.
+/// Resets the start limits of failed units before a rollback, because they would make the previous
+/// version's `postinst` fail.
 pub(crate) async fn reset_start_limits(context: &Context) -> Result<(), WorkloadError> {
     let Some((record, observed)) = observe(context).await? else { return Ok(()) };
     Ok(context.systemd.reset_failed(&observed.to_reset_before_rollback(&record)).await?)
 }
 
-/// After a rollback. Services that start on demand are started, so that a broken one fails again.
+/// Resets the units that failed during the update, after its rollback. On-demand services are also
+/// started, so that a broken one fails again.
 pub(crate) async fn reset_after_rollback(context: &Context) -> Result<(), WorkloadError> {
     let Some((record, observed)) = observe(context).await? else { return Ok(()) };
     let (on_demand, others) = observed.to_reset_after_rollback(&record);
@@ -26,14 +29,16 @@ pub(crate) async fn reset_after_rollback(context: &Context) -> Result<(), Worklo
     if all.is_empty() {
         return Ok(());
     }
-    info!("resetting what failed after the update: {}", all.join(", "));
-    // Before any start: resetting a service that has hit its start limit makes its socket fail.
+    info!("resetting units that failed after the update: {}", all.join(", "));
+    // Reset all units before starting any: resetting a service that has hit its start limit makes
+    // its socket fail.
     context.systemd.reset_failed(&all).await?;
     context.systemd.start(&on_demand, START_TIMEOUT).await?;
     Ok(())
 }
 
-/// Without a record, new failures cannot be told from old ones.
+/// Returns the workload record and the current workload states. Returns `None` without a record,
+/// because new failures then cannot be told from old ones.
 async fn observe(context: &Context) -> Result<Option<(Record, Observed)>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(None) };
     let record = context.spared(record).await;

@@ -1,7 +1,9 @@
-//! The checks of greenboot and of openSUSE's health-checker, called as those call them.
+//! Finds the health checks of greenboot and of openSUSE's health-checker, so that they can be run
+//! the way those tools run them.
 //!
-//! greenboot has bash run what ends in `.sh`, whether or not it is executable; what fails in `required.d`
-//! counts, and what fails in `wanted.d` is reported. health-checker calls each plugin with `check`.
+//! greenboot runs every `*.sh` file with bash, even if it is not executable. Failures in
+//! `required.d` make the node unhealthy, and failures in `wanted.d` are only logged. health-checker
+//! calls each plugin with the argument `check`.
 
 use std::{
     fs, io,
@@ -17,13 +19,13 @@ use super::check::{Check, Weight, cannot_run, program_check};
 const GREENBOOT: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
 const HEALTH_CHECKER: [&str; 3] =
     ["usr/lib/health-checker", "usr/libexec/health-checker", "usr/local/libexec/health-checker"];
-/// Names the scripts that greenboot leaves out.
+/// greenboot's configuration file, which lists the disabled scripts.
 const GREENBOOT_CONFIG: &str = "etc/greenboot/greenboot.conf";
 
-/// Every one there is below `root`.
+/// Returns all greenboot and health-checker checks under `root`.
 pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
     let mut checks = Vec::new();
-    // One that others may write switches nothing off.
+    // Ignore a configuration file that other users can write, so that they cannot disable checks.
     let config = trust::trusted_file(root, Path::new(GREENBOOT_CONFIG));
     let config = config.ok().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let disabled = disabled_in(&config);
@@ -74,7 +76,7 @@ fn check(
     program_check(format!("check /{path}"), weight, unit, argv, limit)
 }
 
-/// Names that end in `.sh`, sorted. Their letters are those of a unit's name, or they are not taken.
+/// Returns the sorted names of the `*.sh` files in `dir`.
 fn scripts_in(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -88,7 +90,7 @@ fn scripts_in(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// What the list `DISABLED_HEALTHCHECKS=("a.sh" "b.sh")` names.
+/// Parses the script names from greenboot's setting `DISABLED_HEALTHCHECKS=("a.sh" "b.sh")`.
 fn disabled_in(text: &str) -> Vec<&str> {
     let uncommented = |line: &&str| !line.trim_start().starts_with('#');
     let start = text.lines().filter(uncommented).find_map(|line| {

@@ -1,4 +1,5 @@
-//! Containers that a power cut has left behind, and whose names keep their units from starting.
+//! Removes containers left behind by a power failure, whose names prevent their systemd units from
+//! creating new ones.
 
 use lockkeeper_containers::{self as containers, ContainerError};
 use lockkeeper_core::{
@@ -12,23 +13,23 @@ use tracing::{info, warn};
 
 use crate::context::Context;
 
-/// Removes what holds the name of a container that `unit` runs, if it is certain that nothing is lost
-/// with it; whether something was removed.
+/// Removes leftover containers whose names `unit` needs, if no data can be lost. Returns whether
+/// any container was removed.
 pub(crate) async fn clear(context: &Context, record: &Record, unit: &Unit) -> bool {
     let mut removed = false;
     for named in unit.starts.iter().filter_map(|command| wrapped::runs(command)) {
         match clear_name(context, record, unit, &named).await {
             Ok(done) => removed |= done,
             Err(error) => {
-                warn!("{}: what holds its container's name stays: {}", unit.name, chain(&error));
+                warn!("{}: cannot remove the leftover container that has its name: {}", unit.name, chain(&error));
             }
         }
     }
     removed
 }
 
-/// Certain is: it is the very container that ran before, it does not run, and whoever stopped the
-/// unit in the usual way would have removed it. Its volumes stay in any case.
+/// Removes a leftover container only if it is the recorded one, is not running, and a normal stop
+/// of the unit would have removed it. Volumes are always kept.
 async fn clear_name(
     context: &Context,
     record: &Record,
@@ -50,13 +51,13 @@ async fn clear_name(
         now.removes_itself || unit.ends.iter().any(|command| wrapped::removes(command, named));
     if !thrown_away {
         warn!(
-            "{} cannot start: {before} is left from before and has its name. What is in it may be needed: \
-             look, and remove it with `{engine} rm {name}`",
+            "{} cannot start: the leftover {before} has the name it needs. The container may hold data: check \
+                it, then remove it with `{engine} rm {name}`",
             unit.name
         );
         return Ok(false);
     }
-    info!("{before} is left from before and keeps {} from starting: removing it", unit.name);
+    info!("the leftover {before} keeps {} from starting: removing it", unit.name);
     client.remove(name).await?;
     Ok(true)
 }

@@ -1,4 +1,5 @@
-//! One look at the node: everything the record names, and everything that fails.
+//! Takes a snapshot of the node's workloads: the current state of everything in the workload
+//! record, and of all failing units.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -18,7 +19,8 @@ use lockkeeper_host::clock;
 use super::{ends, seen::Seen};
 use crate::{context::Context, error::WorkloadError};
 
-/// Looks at what `record` names. An engine that does not answer is part of the picture, not an error.
+/// Returns the current state of the workloads in `record`. An unresponsive container engine is
+/// noted in the snapshot instead of causing an error.
 pub(crate) async fn look(context: &Context, record: &Record) -> Result<Seen, WorkloadError> {
     let mut observed = Observed {
         units: units(context, record).await?,
@@ -61,7 +63,7 @@ pub(crate) async fn look(context: &Context, record: &Record) -> Result<Seen, Wor
     Ok(Seen { observed, clients })
 }
 
-/// The same, with why some of what does not run is right not to.
+/// Like [`observe_workloads`], but also determines which stopped workloads are legitimately down.
 pub(crate) async fn look_closely(
     context: &Context,
     record: &Record,
@@ -71,7 +73,7 @@ pub(crate) async fn look_closely(
     Ok(seen)
 }
 
-/// The recorded units, what could start those on demand, what is on its way up, and the failing ones.
+/// Queries the recorded units, the units that trigger them, and all starting or failing units.
 async fn units(context: &Context, record: &Record) -> Result<Units, WorkloadError> {
     let names: Vec<String> = record.units.iter().map(|u| u.name.clone()).collect();
     let mut units = context.systemd.units(&names).await?;
@@ -86,7 +88,8 @@ async fn units(context: &Context, record: &Record) -> Result<Units, WorkloadErro
     Ok(units)
 }
 
-/// The files of recorded units that are still there; a mount's file may be that of all of them.
+/// Returns the recorded units' files that still exist. Mount units are skipped, because one file
+/// can define all of them.
 fn files(record: &Record) -> Vec<String> {
     let own = record.units.iter().filter(|unit| unit.name.rsplit('.').next() != Some("mount"));
     own.map(|unit| unit.file.clone()).filter(|file| Path::new(file).exists()).collect()

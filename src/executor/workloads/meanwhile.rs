@@ -1,4 +1,5 @@
-//! What has become of what was recorded and does not run any more, before the reboot.
+//! Inspects the recorded workloads that have stopped before the reboot, so that the record can be
+//! updated according to who stopped them.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _};
 
@@ -12,11 +13,12 @@ use lockkeeper_host::layout::Layout;
 
 use crate::{context::Context, error::WorkloadError};
 
-/// What every package manager writes when it has changed something: dpkg, and rpm in its two places.
+/// The package databases of dpkg and rpm (two locations), which every package change modifies.
 const PACKAGES: [&str; 3] =
     ["var/lib/dpkg/status", "var/lib/rpm/rpmdb.sqlite", "usr/lib/sysimage/rpm/rpmdb.sqlite"];
 
-/// Looks at what `record` has and `now` has not, and at what that needs.
+/// Inspects the workloads that are in `record` but not in `now`, and the services and sockets that
+/// they depend on.
 pub(crate) async fn look(
     context: &Context,
     record: &Record,
@@ -51,10 +53,11 @@ pub(crate) async fn look(
     Ok(seen)
 }
 
-/// When a package was changed last.
+/// Returns the time of the last package change.
 fn last_installed(layout: &Layout) -> Option<Timestamp> {
     let changed = PACKAGES.iter().filter_map(|path| fs::metadata(layout.at(path)).ok());
     let last = changed.map(|meta| meta.mtime()).max()?;
-    // Whole seconds: what was stopped in the last one was stopped before its end.
+    // Round up to the next second, so that a stop within the same second counts as before the
+    // change.
     Timestamp::from_second(last + 1).ok()
 }

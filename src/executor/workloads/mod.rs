@@ -1,4 +1,5 @@
-//! Recording, restoring and verifying units and containers.
+//! Records which units and containers run before an update, restores them afterwards, and verifies
+//! that the node is healthy.
 
 pub mod as_user;
 pub(super) mod boot_complete;

@@ -1,5 +1,5 @@
-//! A container with an address of its own, which its engine has given to another one at boot: that one is ended,
-//! and started again after it, by which it gets any other address.
+//! Starts a container whose static IP address the engine gave to another container at boot. The
+//! other container is stopped and then started again, which gives it a different address.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use lockkeeper_core::{
 };
 use tracing::{info, warn};
 
-/// How long the other one may take to end.
+/// How long the container that holds the address may take to stop.
 const ENDING: Duration = Duration::from_secs(30);
 
-/// Starts `own`, which was refused with `answer`, in its place if another container has that; answers with what
-/// came of it.
+/// Retries starting `container` after stopping the container that holds its IP address. Returns
+/// `start_error` if no such container can be stopped.
 pub(crate) async fn start_in_place(
     client: &Client,
     record: &Record,
@@ -33,7 +33,7 @@ pub(crate) async fn start_in_place(
     };
     let Some(other) = other else { return Err(answer) };
     info!(
-        "container {other} ({}) has the address of {own}: starting it again after that",
+        "container {other} ({}) has the address of {own}: restarting it to free the address",
         own.engine
     );
     let ended = client.end(&other, ENDING).await;
@@ -41,14 +41,16 @@ pub(crate) async fn start_in_place(
         Ok(true) => client.start(&own.name).await,
         Ok(false) | Err(_) => Err(answer),
     };
-    // Whatever became of the rest. If this is not reached it is down, and missed, and started for that.
+    // Always start the other container again. If the executor dies before this point, a later
+    // restore finds the container down and starts it.
     if let Err(error) = client.start(&other).await {
         warn!("{}", chain(&error));
     }
     started
 }
 
-/// Only what is recorded, and no unit's affair, is certain to be back.
+/// Returns whether the container `other` can safely be stopped. Only a required, recorded container
+/// that no unit manages is certain to be restored.
 fn is_ours(record: &Record, own: &RecordedContainer, other: &str) -> bool {
     record.containers.iter().any(|known| {
         known.engine == own.engine

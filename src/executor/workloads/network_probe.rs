@@ -1,5 +1,5 @@
-//! HTTP and TCP probes. The executor has no network and no HTTP client, so `rebootctl probe` makes them, in an
-//! unprivileged unit.
+//! Runs HTTP and TCP health probes. The executor has no network access and no HTTP client, so
+//! `rebootctl probe` runs them in an unprivileged unit.
 //!
 //! The unit starts `lockkeeper-executor ask NAME`, which executes `rebootctl`. Every release understands that
 //! command line, so probes also work when lockkeeper itself was just upgraded or rolled back.
@@ -13,12 +13,12 @@ use lockkeeper_systemd::scripts::{self, End, Ended, Order};
 
 use crate::context::Context;
 
-/// The executor's subcommand that makes one probe.
+/// The `lockkeeper-executor` subcommand that runs one network probe.
 pub const VERB: &str = "ask";
-/// Time for the process to start and end, on top of the probe's own limit.
+/// Extra time for the probe process to start and exit, on top of the probe's own timeout.
 const STARTING: Duration = Duration::from_secs(5);
 
-/// Makes the configured probe `probe`. `label` names it in the answer.
+/// Runs the configured network probe named `probe`. Messages in the result refer to it as `label`.
 pub(super) async fn run(context: &Context, label: &str, probe: &str, limit: Duration) -> Answer {
     let program = match context.program.clone().map_or_else(own_program, Ok) {
         Ok(program) => program,
@@ -28,7 +28,7 @@ pub(super) async fn run(context: &Context, label: &str, probe: &str, limit: Dura
     let arguments: &[&str] = if root == "/" { &[VERB, probe] } else { &[VERB, probe, &root] };
     let order = Order {
         unit: &format!("lockkeeper-ask-{probe}.service"),
-        description: "lockkeeper: a probe over the network",
+        description: "lockkeeper: network probe",
         program: &program,
         arguments,
         environment: &[],
@@ -49,15 +49,16 @@ fn answer(label: &str, ended: &Ended) -> Answer {
             Answer::Bad(format!("{label}: {output}"))
         }
         End::Status(status) if status == i32::from(PROBE_NOT_RUN) => not_run(label, output),
-        // All probes together have a limit, too.
-        End::Late(_) => Answer::Bad(format!("{label}: no answer in time")),
+        // The deadline shared by all checks can expire before the probe's own timeout.
+        End::Late(_) => Answer::Bad(format!("{label}: timed out")),
         _ => not_run(label, &ended.complaint().map(|why| why.to_string()).unwrap_or_default()),
     }
 }
 
-/// Not `Bad`: that would be excused for having failed before the update, and guard nothing.
+/// Returns the result for a probe that could not be run. It must not be `Bad`: a probe that fails
+/// before the update is excused afterwards, and would then protect nothing.
 fn not_run(label: &str, reason: &str) -> Answer {
-    Answer::Unable(format!("{label} cannot be made: {reason}"))
+    Answer::Unable(format!("{label} cannot be run: {reason}"))
 }
 
 /// Replaces this process with `rebootctl probe`. Returns only if that fails.
@@ -69,7 +70,8 @@ pub fn exec(probe: &str, config_root: &str) -> io::Error {
         Err(error) => return error,
     };
     let directory = own.parent().unwrap_or(Path::new("/"));
-    // Cargo puts all programs into one directory. Installed, we are in PREFIX/libexec/lockkeeper.
+    // Cargo puts all binaries into one directory. When installed, the executor is in
+    // `PREFIX/libexec/lockkeeper`.
     let beside = directory.join("rebootctl");
     let rebootctl = if beside.exists() { beside } else { directory.join("../../bin/rebootctl") };
     Command::new(rebootctl).args(["probe", "--config-root", config_root, "--", probe]).exec()
@@ -85,7 +87,7 @@ mod tests {
         let failed = |why: &str| Answer::Bad(format!("probe: {why}"));
         assert_eq!(result(End::Well, ""), Answer::Good);
         assert_eq!(result(End::Status(1), "status 500\n"), failed("status 500"));
-        assert_eq!(result(End::Late(Duration::from_secs(9)), ""), failed("no answer in time"));
+        assert_eq!(result(End::Late(Duration::from_secs(9)), ""), failed("timed out"));
         for end in [End::Unstarted, End::Status(203), End::Status(PROBE_NOT_RUN.into())] {
             assert!(matches!(result(end, ""), Answer::Unable(_)));
         }

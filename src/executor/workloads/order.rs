@@ -1,64 +1,62 @@
-//! What a user's process is asked to do, and what it answers.
+//! The JSON request and response that the executor exchanges with a per-user helper process
+//! (`as_user`).
 
 use lockkeeper_core::workloads::{
     cluster::Managers, outlook::Outlook, record::Record, rootless::Judgement,
 };
 use serde::{Deserialize, Serialize};
 
-/// What a user's process is to do.
+/// A request from the executor to a per-user helper process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Order {
-    /// What of.
     pub task: Task,
-    /// `workloads.ignore`
+    /// `workloads.ignore`: glob patterns of workloads that are neither restored nor verified.
     pub ignore: Vec<String>,
-    /// `workloads.resurrected` is `stop`.
+    /// Whether `workloads.resurrected` is set to `stop`.
     pub stop_resurrected: bool,
-    /// `workloads.start_anyway`
+    /// `workloads.start_anyway`: glob patterns of workloads to start even if a cluster manager is
+    /// present.
     pub start_anyway: Vec<String>,
-    /// The machine's cluster managers.
+    /// The cluster managers that the executor detected on this machine.
     pub managers: Managers,
 }
 
-/// One of these.
+/// The operation that a per-user helper performs on the user's rootless workloads.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Task {
-    /// Say what runs.
+    /// List the user's running workloads.
     Record,
-    /// Bring what was said to run up to date.
+    /// Update the user's workload record with the workloads started and stopped since it was taken.
     Renew {
-        /// What ran.
         record: Box<Record>,
-        /// The machine is about to reboot.
+        /// Whether the machine is about to reboot.
         leaving: bool,
     },
-    /// Start what ran and does not run.
+    /// Start the user's recorded workloads that are not running.
     Restore {
-        /// What ran.
         record: Box<Record>,
-        /// How long others are waited for.
+        /// How long to wait for systemd and the container engines to start workloads by themselves.
         grace_secs: u64,
     },
-    /// Say what is wrong.
+    /// Compare the user's workloads with the record and report failures.
     Verify {
-        /// What ran.
         record: Box<Record>,
     },
-    /// Say what is to be expected of a reboot.
+    /// Predict what a reboot would do to the user's workloads.
     Foresee,
 }
 
-/// What it answers.
+/// The response of a per-user helper process to the executor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// What runs.
+    /// The new or updated record of the user's running workloads.
     Recorded(Box<Record>),
-    /// What was started.
+    /// The names of the workloads that the helper started.
     Restored(Vec<String>),
-    /// What is wrong.
+    /// The result of verifying the user's workloads.
     Judged(Judgement),
-    /// What is to be expected.
+    /// The predicted effect of a reboot on the user's workloads.
     Foreseen(Box<Outlook>),
-    /// Why there is no answer.
+    /// The helper failed with this error message.
     Unable(String),
 }

@@ -1,4 +1,5 @@
-//! `Workloads`: what becomes of everything that runs, if the node reboots now.
+//! The `Workloads` method: predicts what would happen to each running workload if the node rebooted
+//! now.
 
 use std::{path::Path, time::Duration};
 
@@ -19,11 +20,11 @@ use lockkeeper_systemd::Systemd;
 use super::{checks, users};
 use crate::{context::Context, error::WorkloadError};
 
-/// A call to root's own service manager takes this long at most.
+/// The timeout for a call to root's user service manager.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Looks as for a record, and writes nothing. What would keep a record from being taken is part of the
-/// answer.
+/// Predicts the effect of a reboot on all system and user workloads, without writing a record.
+/// Problems that would prevent recording are included in the result.
 pub(crate) async fn outlook(context: &Context) -> Result<Outlook, WorkloadError> {
     let mut outlook = foresee(context).await?;
     users::foresee(context, &mut outlook).await?;
@@ -31,7 +32,8 @@ pub(crate) async fn outlook(context: &Context) -> Result<Outlook, WorkloadError>
     Ok(outlook)
 }
 
-/// The workloads of the system, or of the user whose process this is.
+/// Predicts the effect of a reboot on the system's workloads, or on one user's in a per-user
+/// helper.
 pub(crate) async fn foresee(context: &Context) -> Result<Outlook, WorkloadError> {
     let mut boot = context.systemd.boot().await?;
     let (found, silent) = match containers::all(&context.systemd).await {
@@ -55,8 +57,8 @@ pub(crate) async fn foresee(context: &Context) -> Result<Outlook, WorkloadError>
     Ok(outlook)
 }
 
-/// What root's own service manager would start, and whether it runs from the boot on. Without one there is
-/// nothing of the kind.
+/// Returns the units that root's user service manager would start, and whether root has lingering
+/// enabled. Returns `(None, false)` if that manager is not running.
 async fn of_root() -> (Option<Box<Boot>>, bool) {
     let runtime = Path::new("/run/user/0");
     let address = format!("unix:path={}", runtime.join("bus").display());

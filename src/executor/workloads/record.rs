@@ -1,4 +1,5 @@
-//! `Record`: write down what is running, before it is disturbed.
+//! The `Record` method: stores which units and containers are running before an update, so that
+//! they can be restored and verified afterwards.
 
 use std::time::Duration;
 
@@ -20,18 +21,18 @@ pub(crate) use super::users::Before;
 use super::{checks, meanwhile, users};
 use crate::{context::Context, error::WorkloadError, reboot::stale};
 
-/// A second look, directly before a reboot, may take this long.
+/// How long updating the workload record may take, directly before a reboot or restore.
 const RENEWING: Duration = Duration::from_secs(30);
 
-/// Writes the record durably; it replaces the last one. Nothing is written unless everything could
-/// be seen.
+/// Durably replaces the workload record with the current state. Writes nothing if the system's
+/// workloads cannot all be inspected.
 pub async fn record(context: &Context) -> Result<(), WorkloadError> {
     let record = users::record(context, observe(context).await?).await?;
     for machine in context.systemd.machines_by_hand().await? {
-        warn!("machine {} does not come back after a reboot: {}", machine.name, machine.why);
+        warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
     let record = Record { checks: failing_checks(context).await?, ..record };
-    // A cycle begins: what an earlier one has restarted may be restarted again.
+    // A new cycle begins, so services that an earlier cycle restarted may be restarted again.
     stale::forget(context)?;
     state_file::write(&context.record, &record)?;
     let own = |(user, own): (&String, &Record)| sentences(user, own.doubts.clone());
@@ -39,7 +40,7 @@ pub async fn record(context: &Context) -> Result<(), WorkloadError> {
         warn!("{doubt}");
     }
     for (user, own) in &record.users {
-        info!(user, units = own.units.len(), containers = own.containers.len(), "recorded");
+        info!(user, units = own.units.len(), containers = own.containers.len(), "recorded the user's workloads");
     }
     info!(
         units = record.units.len(),
@@ -51,14 +52,16 @@ pub async fn record(context: &Context) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// Brings the record up to date that was taken in this boot: packages take their time, and people go on working
-/// meanwhile. If that fails, the record stays as it was, and nothing waits for it.
+/// Updates a workload record that was taken in this boot, because users may start and stop
+/// workloads while packages are installed. On failure or timeout, the old record stays and the
+/// cycle continues.
 pub(crate) async fn renew(context: &Context, before: Before) {
     let renewed = async {
         let Some(record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
             return Ok(());
         };
-        // What is stopped from the hooks before a reboot on is to come back.
+        // After the first refresh, keep stopped workloads in the record: those that `pre-reboot`
+        // hooks stop must be restored.
         let due = before == Before::Reboot || !record.settled;
         if !due || record.boot_id != context.systemd.this_boot().await?.0 {
             return Ok(());
@@ -70,15 +73,16 @@ pub(crate) async fn renew(context: &Context, before: Before) {
     match timeout(RENEWING, renewed).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            warn!("what was started and stopped since the update began: {}", chain(&error));
+            warn!("cannot determine which workloads were started or stopped during the update: {}", chain(&error));
         }
         Err(_) => {
-            warn!("what was started and stopped since the update began cannot be seen in time");
+            warn!("timed out determining which workloads were started or stopped during the update");
         }
     }
 }
 
-/// The record of the system, or of the user whose process this is, as it is now.
+/// Returns `record` updated to the current state of the system's workloads, or of one user's in a
+/// per-user helper.
 pub(crate) async fn renewed(
     context: &Context,
     record: Record,
@@ -91,13 +95,13 @@ pub(crate) async fn renewed(
     Ok(if before == Before::Reboot { record.with_news(now) } else { record.without_started(&now) })
 }
 
-/// What runs, of the system or of the user whose process this is.
+/// Returns a record of the running workloads of the system, or of one user in a per-user helper.
 pub(crate) async fn observe(context: &Context) -> Result<Record, WorkloadError> {
     Ok(look_around(context).await?.0)
 }
 
 async fn look_around(context: &Context) -> Result<(Record, Boot), WorkloadError> {
-    // Units first: looking at Podman's containers starts its socket.
+    // List units first, because querying Podman's containers activates its socket.
     let boot = context.systemd.boot().await?;
     let found = containers::all(&context.systemd).await?;
     for sentence in &found.without {
@@ -108,13 +112,13 @@ async fn look_around(context: &Context) -> Result<(Record, Boot), WorkloadError>
     Ok((record.with_starters(&boot).with_stopped(found.stopped), boot))
 }
 
-/// The names of the admin's checks that fail before anything is done.
+/// Returns the names of the health checks that already fail before the update.
 async fn failing_checks(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let findings = checks::look(context).await;
     let failing = check::beforehand(&findings)
         .map_err(|unable| WorkloadError::Checks(unable.into_iter().map(str::to_owned).collect()))?;
     for (_, sentence) in &failing {
-        warn!("{sentence}; as it fails before the update, it is not held against it");
+        warn!("{sentence}; it already fails before the update, so it will not count against the update");
     }
     Ok(failing.into_iter().map(|(name, _)| name.to_owned()).collect())
 }

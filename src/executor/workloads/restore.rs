@@ -1,4 +1,5 @@
-//! `Restore`: start what ran before and does not run now.
+//! The `Restore` method: starts the recorded units and containers that are not running after an
+//! update or reboot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,28 +29,34 @@ use super::{
 };
 use crate::{context::Context, error::WorkloadError};
 
-/// How often the node is looked at while others bring things back.
+/// How often workloads are polled while waiting for them to come up.
 const EVERY: Duration = Duration::from_millis(500);
-/// How often systemd is asked whether the boot is over.
+/// How often systemd is polled for the end of the boot.
 const BOOTING: Duration = Duration::from_millis(100);
-/// A simple service counts as started before its program is: its state is read this much later.
+/// The delay before reading the state of a started unit. A `Type=simple` service counts as started
+/// before its program runs.
 const SETTLING: Duration = Duration::from_secs(1);
-/// What a boot makes by a script (rc.local, cron's `@reboot`) may come this long after its end.
+/// How long after the boot to wait for containers that scripts create (`rc.local`, cron's
+/// `@reboot`).
 const NAMELESS: Duration = Duration::from_secs(10);
-/// How long all units together may take to start.
+/// The total time allowed for starting all units.
 const STARTING: Duration = Duration::from_secs(180);
-/// The same where others wait to hear how the node is.
+/// The total time allowed for starting units on a retry. Short, because the agent is waiting to
+/// check the node's health.
 const AGAIN: Duration = Duration::from_secs(20);
-/// As long as something comes up, what is still down is tried again at once, so often: it may have needed that.
+/// The maximum number of back-to-back start passes. Another pass follows while workloads keep
+/// coming up, because the remaining ones may depend on them.
 const PASSES: usize = 4;
-/// How often a user's process, which is not asked again, tries what does not come up.
+/// How often a per-user helper tries to start a workload. The helper retries by itself, because
+/// `RestoreAgain` does not call it.
 const TRIES: usize = 6;
-/// What stands for reading unit files again among the names of what is tried.
+/// The pseudo workload name under which `daemon-reload` attempts are tracked.
 const RELOAD: &str = "daemon-reload";
 
-/// Lets systemd and the engines do their part, at most for `grace`, then starts what is still down, in the order
-/// of before, and gives those with a time limit of their own the time to become healthy. Answers with what it
-/// started. What does not come up is tried [`again`], and left to `Verify` to judge.
+/// Restores the recorded workloads and returns those that it started. Waits up to `grace` for
+/// systemd and the container engines, then starts the remaining workloads in their original order,
+/// and waits for containers that have their own health timeout. Workloads that stay down are left
+/// to [`retry_restore`] and `Verify`.
 pub async fn restore(context: &Context, grace: Duration) -> Result<Vec<String>, WorkloadError> {
     record::renew(context, record::Before::Restore).await;
     let Some(record) = record_file::load(context)? else {
@@ -59,8 +66,8 @@ pub async fn restore(context: &Context, grace: Duration) -> Result<Vec<String>, 
     by(context, &context.spared(record).await, grace).await
 }
 
-/// Starts once more what was down at the last look and still is, each after a pause that grows. Answers with what
-/// it started.
+/// Starts the workloads that were down at the last health check and still are, each with increasing
+/// back-off. Returns the started workloads.
 pub async fn again(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let down = context.bringing().down.clone();
     if down.is_empty() {
@@ -78,7 +85,8 @@ fn is_due(context: &Context, name: &str) -> bool {
     context.bringing().tries.is_due(name, clock::mono())
 }
 
-/// The same by a given record: the system's, or that of the user whose process this is.
+/// Restores the workloads in `record`, which is the system's record, or one user's in a per-user
+/// helper.
 pub(crate) async fn by(
     context: &Context,
     record: &Record,
@@ -89,7 +97,7 @@ pub(crate) async fn by(
     let mut started = Vec::new();
     let booted = context.systemd.this_boot().await?.0 != record.boot_id;
     if booted && record.containers.iter().any(|own| is_down_by_hand(own, &seen.observed)) {
-        // Units need not wait for that.
+        // Start units now: only containers need to wait for the boot scripts.
         let units = |name: &str| record.units.iter().any(|unit| unit.name == name);
         started.extend(pass(context, record, &seen, &units, STARTING).await?);
         sleep(NAMELESS).await;
@@ -97,7 +105,7 @@ pub(crate) async fn by(
     }
     report_gone(record, &seen.observed);
     resurrected::see_to(context, record).await;
-    // What users run may need the system's units, and goes its way beside the containers.
+    // Restore users' workloads concurrently with the system's, whose units they may need.
     let own = async {
         let started = bring_back(context, record, seen).await?;
         await_health(context, record).await.map(|seen| (started, seen))
@@ -112,7 +120,8 @@ pub(crate) async fn by(
     Ok(started)
 }
 
-/// Starts what is down, and what needed that and has failed without it once more.
+/// Starts the workloads that are down, in several passes, so that those that failed for lack of a
+/// dependency get another try.
 async fn bring_back(
     context: &Context,
     record: &Record,
@@ -124,7 +133,8 @@ async fn bring_back(
         if down(record, &seen.observed).is_empty() {
             return Ok(started);
         }
-        // A boot's own jobs may take their time to fail once more: they are for later.
+        // Leave units that failed during the boot for a later retry, because they may be slow to
+        // fail again.
         let late: Vec<String> = seen.observed.failed_at_boot(record).collect();
         let due = |name: &str| !late.iter().any(|late| late == name);
         let up = pass(context, record, &seen, &due, STARTING).await?;
@@ -151,7 +161,8 @@ async fn bring_back(
     Ok(started)
 }
 
-/// Has systemd read its files again where some have appeared since: on the disk of the application itself.
+/// Reloads systemd if unit files have appeared since it last read them, for example on an
+/// application's own disk. Returns an up-to-date snapshot.
 async fn with_late_files(
     context: &Context,
     record: &Record,
@@ -160,13 +171,14 @@ async fn with_late_files(
     if !seen.observed.lacks_a_reload(record) || !is_due(context, RELOAD) {
         return Ok(seen);
     }
-    info!("files of units have appeared since systemd read them: having it read them again");
+    info!("unit files have appeared since systemd last read them: reloading systemd");
     context.bringing().tries.note(RELOAD, None, clock::mono());
     context.systemd.reload().await?;
     look_closely(context, record).await
 }
 
-/// Starts what is down and `due`, in the order of before; answers with what is up now by that.
+/// Starts the workloads that are down and match `due`, in their original order. Returns those that
+/// came up.
 async fn pass(
     context: &Context,
     record: &Record,
@@ -193,7 +205,8 @@ async fn pass(
         }
     }
     started.extend(settled(context, ends).await?);
-    // Of those that failed before as well, and are started again by systemd.
+    // Look for leftover containers of all failing units, including those that had failed earlier
+    // and that systemd keeps restarting.
     let failing = context.systemd.failing().await?;
     let failing = failing.into_values().filter(|unit| due(&unit.name)).collect::<Vec<_>>();
     let cleared = clear_leftovers(context, record, &failing).await;
@@ -204,7 +217,7 @@ async fn pass(
     Ok(started)
 }
 
-/// Names of everything that lockkeeper would start now.
+/// Returns the names of all workloads that lockkeeper would start now.
 pub(crate) fn down(record: &Record, now: &Observed) -> BTreeSet<String> {
     let containers = record.containers.iter().filter(|own| is_down(own, now));
     let mut down: BTreeSet<String> = units_down(record, now).collect();
@@ -217,12 +230,12 @@ fn is_down(own: &RecordedContainer, now: &Observed) -> bool {
     own.restore != Restore::No && matches!(now.container(own), WorkloadState::Down(_))
 }
 
-/// Nobody has named it, and lockkeeper would start it.
+/// Returns whether a container is down and has an auto-generated name.
 fn is_down_by_hand(own: &RecordedContainer, now: &Observed) -> bool {
     is_made_up(&own.name) && matches!(now.container(own), WorkloadState::Down(_))
 }
 
-/// Looks until every container that may take its time is healthy, or its time is over.
+/// Polls until every required container with its own health timeout is healthy or has timed out.
 async fn await_health(context: &Context, record: &Record) -> Result<Seen, WorkloadError> {
     let deadline = Instant::now() + LONGEST_HEALTH_TIMEOUT;
     loop {
@@ -237,7 +250,8 @@ async fn await_health(context: &Context, record: &Record) -> Result<Seen, Worklo
     }
 }
 
-/// Looks until nothing more is to be expected from others, or until `deadline`.
+/// Polls until systemd and the container engines have finished starting workloads, or until
+/// `deadline`.
 async fn await_others(
     context: &Context,
     record: &Record,
@@ -247,7 +261,7 @@ async fn await_others(
         let state = context.systemd.state().await?;
         let booting = matches!(state.as_str(), "initializing" | "starting");
         let late = Instant::now() >= deadline;
-        // A boot has other things to do than to be looked at.
+        // Skip the workload scan during the boot, to avoid slowing the boot down.
         if !booting || late {
             let seen = look(context, record).await?;
             if late || !expecting(record, &seen.observed) {
@@ -259,8 +273,9 @@ async fn await_others(
     }
 }
 
-/// Whether systemd or an engine is still going to bring something up. An engine answers only when it has started
-/// what it starts at boot: what is down then, such as a container that a hook has stopped, waits for nobody.
+/// Returns whether systemd or a container engine is still going to start a recorded workload. An
+/// engine responds only after it has started its boot-time containers, so a container that is down
+/// by then, such as one that a hook stopped, is not waited for.
 fn expecting(record: &Record, now: &Observed) -> bool {
     let mut units = record.units.iter().filter(|u| u.restore != Restore::No);
     let mut containers = record.containers.iter().filter(|c| c.restore != Restore::No);
@@ -269,18 +284,20 @@ fn expecting(record: &Record, now: &Observed) -> bool {
         || containers.any(|own| matches!(now.container(own), WorkloadState::Coming(_)))
 }
 
-/// The units that nobody is going to start: those of before, and what the boot has started in vain.
+/// Returns the units that nothing else will start: recorded units that are down, and units that
+/// failed during the boot.
 fn units_down<'a>(record: &'a Record, now: &'a Observed) -> impl Iterator<Item = String> + 'a {
     let is_down = |unit: &&RecordedUnit| matches!(now.unit(unit), WorkloadState::Down(_));
     wanted(record).filter(is_down).map(|unit| unit.name.clone()).chain(now.failed_at_boot(record))
 }
 
-/// Nothing is mounted by way of what needs it, either.
+/// Returns the recorded units that lockkeeper may start. Units that need a manually mounted file
+/// system are excluded, because starting them would mount it.
 fn wanted(record: &Record) -> impl Iterator<Item = &RecordedUnit> {
     record.units.iter().filter(|unit| unit.restore != Restore::No && unit.mounts.is_none())
 }
 
-/// The units that may start now, since what was left of their containers is removed.
+/// Removes the leftover containers of failing units, and returns the units that can now start.
 async fn clear_leftovers(context: &Context, record: &Record, failing: &[Unit]) -> Vec<String> {
     let mut cleared = Vec::new();
     for unit in failing.iter().filter(|unit| wanted(record).any(|own| own.name == unit.name)) {
@@ -291,7 +308,8 @@ async fn clear_leftovers(context: &Context, record: &Record, failing: &[Unit]) -
     cleared
 }
 
-/// Which of the units that were started are up, a moment later; what was said of the others is remembered.
+/// Waits briefly, then returns the started units that are up. Stores the start errors of the
+/// others.
 async fn settled(
     context: &Context,
     ends: BTreeMap<String, Started>,
@@ -306,7 +324,8 @@ async fn settled(
     for (name, end) in ends {
         let active = units.get(&name).map(|unit| unit.active.as_str()).unwrap_or_default();
         let up = matches!(active, "active" | "activating" | "reloading");
-        // That it has failed, it says itself.
+        // Do not store a plain `done` or `failed` job result: the unit's own state already shows
+        // the failure.
         let plain = end == Started::Done || end == Started::Ended("failed".to_owned());
         let said = (!up && !plain).then(|| end.to_string());
         context.bringing().tries.note(&name, said.as_deref(), clock::mono());
@@ -324,7 +343,7 @@ fn report_gone(record: &Record, now: &Observed) {
     let containers = record.containers.iter().map(|c| now.container(c));
     for standing in units.chain(containers) {
         if let WorkloadState::Gone(text) = standing {
-            warn!("{text}: it ran before and is not missed");
+            warn!("{text}: it ran before the update, but its absence does not count as a failure");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Containers that somebody had stopped, and their engine has started again.
+//! Handles resurrected containers: those that a user had stopped, but that their restart policy
+//! started again.
 
 use lockkeeper_config::settings::Resurrected;
 use lockkeeper_containers::{self as containers, Client, ContainerError};
@@ -10,8 +11,8 @@ use tracing::{info, warn};
 
 use crate::context::Context;
 
-/// Reports each, and stops it where that is configured. What cannot be seen or stopped is logged: no
-/// node is worse for it than it would have been.
+/// Logs each resurrected container, and stops it if `workloads.resurrected` says so. Errors are
+/// only logged, because they leave the node no worse off.
 pub(crate) async fn see_to(context: &Context, record: &Record) {
     let mut engines: Vec<Engine> = record.stopped.iter().map(|stopped| stopped.engine).collect();
     engines.sort_unstable();
@@ -21,11 +22,12 @@ pub(crate) async fn see_to(context: &Context, record: &Record) {
             Ok(Some(client)) => client,
             Ok(None) => continue,
             Err(error) => {
-                warn!("what {engine} has started again is not known: {}", chain(&error));
+                warn!("cannot determine which stopped containers {engine} has started again: {}", chain(&error));
                 continue;
             }
         };
-        // Not known to be as it was directly before the reboot: its owner may have started it since.
+        // Only report if the record was not refreshed before the reboot: the container's owner may
+        // have started it on purpose.
         let mode = if record.settled { context.resurrected } else { Resurrected::Report };
         if let Err(error) = see_to_those_of(&client, record, mode).await {
             warn!("{}", chain(&error));
@@ -47,7 +49,7 @@ async fn see_to_those_of(
             Resurrected::Report => warn!("{text}"),
             Resurrected::Stop => {
                 info!("{text}: stopping it");
-                // One that cannot be stopped keeps none of the others running.
+                // A container that cannot be stopped must not prevent stopping the others.
                 if let Err(error) = client.stop(&container.name).await {
                     warn!("{}", chain(&error));
                 }

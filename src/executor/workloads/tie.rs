@@ -1,4 +1,5 @@
-//! What ties that something is missing to the update; only to say it.
+//! Finds the updated packages that a failed workload uses. The result appears in failure reports
+//! and affects no decision.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use tracing::debug;
 
 use crate::context::Context;
 
-/// What was found last: packages are asked for their files once, and not at each look.
+/// Caches which updated packages the failed workloads use, so that the package manager is not
+/// queried at every health check.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     plan: Option<PlanId>,
@@ -17,7 +19,8 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// See [`tie::ties`]. What cannot be determined is not said.
+    /// Returns a message for each package of `plan` that a workload in `missing` uses. Returns none
+    /// if that cannot be determined.
     pub(crate) async fn ties(
         &mut self,
         context: &Context,
@@ -30,7 +33,7 @@ impl Known {
                     *self = Self { plan: Some(plan.clone()), missing: missing.to_vec(), ties };
                 }
                 Err(why) => {
-                    debug!("what ties the failure to the update cannot be determined: {why}");
+                    debug!("cannot determine which updated packages relate to the failure: {why}");
                     return Vec::new();
                 }
             }
@@ -42,7 +45,7 @@ impl Known {
 async fn found(context: &Context, id: &PlanId, missing: &[String]) -> Result<Vec<String>, String> {
     let said = |error: PackageError| chain(&error);
     let plan = plans::load(&context.layout, id).map_err(said)?;
-    // Containers, checks, and what users run, are no units of the system.
+    // Keep only system units. The names of containers, checks and users' workloads contain a space.
     let names: Vec<String> = missing.iter().filter(|name| !name.contains(' ')).cloned().collect();
     let units = context.systemd.units(&names).await.map_err(|error| chain(&error))?;
     let files = tie::files(&units);

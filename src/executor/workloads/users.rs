@@ -1,5 +1,5 @@
-//! Users who run containers and units without root: those an admin has named (`workloads.users`), as far
-//! as they linger. Each is asked by a process of that user; what it answers is the user's word.
+//! Records, restores and verifies the rootless workloads of the users in `workloads.users` who have
+//! lingering enabled. A helper process does the work as each user, so its responses are untrusted.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -29,25 +29,23 @@ use tracing::{error, info, warn};
 use super::order::{Answer, Order, Task};
 use crate::{context::Context, error::WorkloadError};
 
-/// So many are asked at once.
 const AT_ONCE: usize = 4;
-/// Looking takes a user's process this long at most.
+/// How long a per-user helper may take to inspect the user's workloads.
 const LOOKING: Duration = Duration::from_secs(60);
-/// One who does not answer is asked again for this long.
+/// How long to keep retrying when a user's workloads cannot be recorded.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// And no sooner than after this long.
+/// The delay between attempts to record a user's workloads.
 const AGAIN: Duration = Duration::from_secs(5);
-/// Directly before a reboot a user's process may look for this long.
+/// How long a per-user helper may take to update the user's record directly before a reboot.
 const RENEWING: Duration = Duration::from_secs(15);
-/// Restoring may take this long beyond its grace.
+/// How long restoring a user's workloads may take, in addition to the grace period.
 const RESTORING: Duration = Duration::from_secs(900);
-/// How long a user's manager may take to start.
+/// How long a user's service manager may take to start.
 const STARTING: Duration = Duration::from_secs(90);
-/// How often it is looked at meanwhile.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// The record, with what the users who count run. One who does not answer is left out after a while: nobody's
-/// typing error keeps the machine from being updated.
+/// Adds the workloads of the configured users to `record`. A user whose helper keeps failing is
+/// left out, so that one user's mistake cannot block updates of the machine.
 pub(crate) async fn record(context: &Context, record: Record) -> Result<Record, WorkloadError> {
     if context.users.is_empty() {
         return Ok(record);
@@ -59,28 +57,28 @@ pub(crate) async fn record(context: &Context, record: Record) -> Result<Record, 
     for (Lingering { name, .. }, own) in users.iter().zip(join_all(asked).await) {
         match own {
             Ok(Some(own)) => record = record.with_user(name.clone(), own),
-            Ok(None) => info!("{name} lingers, and runs nothing"),
+            Ok(None) => info!("{name} has lingering enabled, but runs no workloads"),
             Err(why) => error!("{}", left_out(name, &why)),
         }
     }
     Ok(record)
 }
 
-/// What follows from a user who does not answer.
+/// Returns the warning for a user whose workloads could not be inspected.
 fn left_out(name: &str, why: &str) -> String {
     format!(
-        "what {name} runs without root cannot be seen: {why}. Updates go on without it: nothing of it is \
-         started again, nor missed"
+        "cannot inspect the rootless workloads of {name}: {why}. Updates continue, but these workloads will be \
+            neither restored nor verified"
     )
 }
 
-/// Asks more than once: a user's manager may just be busy.
+/// Records a user's workloads, with retries, because the user's service manager may just be busy.
 async fn patiently(context: &Context, user: &Lingering) -> Result<Option<Record>, String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match record_of(context, user).await {
             Err(why) if Instant::now() + AGAIN < deadline => {
-                warn!("what {} runs cannot be seen yet: {why}", user.name);
+                warn!("cannot inspect the workloads of {} yet: {why}", user.name);
                 sleep(AGAIN).await;
             }
             answer => return answer,
@@ -88,16 +86,17 @@ async fn patiently(context: &Context, user: &Lingering) -> Result<Option<Record>
     }
 }
 
-/// What follows the renewal of a record.
+/// The step of the cycle that follows a refresh of the workload record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Before {
-    /// The machine reboots.
+    /// The record is refreshed directly before a reboot.
     Reboot,
-    /// Workloads are restored.
+    /// The record is refreshed directly before workloads are restored.
     Restore,
 }
 
-/// The record, with what its users run brought up to date. What cannot be seen stays as it is.
+/// Updates the users' workloads in `record`. A user whose workloads cannot be inspected keeps the
+/// old entry.
 pub(crate) async fn renew(
     context: &Context,
     mut record: Record,
@@ -112,15 +111,16 @@ pub(crate) async fn renew(
     let asked = users.iter().map(|user| async {
         let before = record.users.get(&user.name);
         let renewed = in_turn(&slots, renewed_of(context, user, before, leaving));
-        // One who hangs hides nothing of the others.
-        timeout(RENEWING, renewed).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        // Time out each user separately, so that one hanging helper does not lose the other users'
+        // results.
+        timeout(RENEWING, renewed).await.unwrap_or_else(|_| Err("timed out".to_owned()))
     });
     let asked = join_all(asked).await;
     for (Lingering { name, .. }, own) in users.iter().zip(asked) {
         match own {
             Ok(Some(own)) => record = record.with_user(name.clone(), own),
             Ok(None) => {}
-            Err(why) => warn!("what {name} has started and stopped since cannot be seen: {why}"),
+            Err(why) => warn!("cannot determine which workloads {name} started or stopped during the update: {why}"),
         }
     }
     Ok(record)
@@ -146,15 +146,15 @@ async fn renewed_of(
     }
 }
 
-/// Does it when a slot is free.
+/// Runs `work` while holding a permit of `semaphore`.
 async fn in_turn<T>(slots: &Semaphore, work: impl Future<Output = T>) -> T {
-    // Never closed.
+    // Acquiring cannot fail, because the semaphore is never closed.
     let _slot = slots.acquire().await;
     work.await
 }
 
-/// Those who linger and are named. Whoever is named and does not linger has nothing that outlasts a
-/// session.
+/// Returns the users that match `workloads.users` and have lingering enabled. Without lingering, a
+/// user's workloads do not outlast the login session.
 async fn counting(context: &Context) -> Result<Vec<Lingering>, WorkloadError> {
     let (counting, others): (Vec<_>, Vec<_>) = context
         .systemd
@@ -163,19 +163,19 @@ async fn counting(context: &Context) -> Result<Vec<Lingering>, WorkloadError> {
         .into_iter()
         .partition(|user| any_matches(&context.users, &user.name));
     for user in others {
-        info!("{} lingers, and is not one of workloads.users: not looked at", user.name);
+        info!("{} has lingering enabled, but is not in workloads.users: skipping this user", user.name);
     }
     for name in context.users.iter().filter(|name| !name.contains('*')) {
         if !counting.iter().any(|user| user.name == *name) {
             warn!(
-                "{name} is one of workloads.users and does not linger (loginctl enable-linger {name})"
+                "{name} is in workloads.users, but lingering is not enabled (loginctl enable-linger {name})"
             );
         }
     }
     Ok(counting)
 }
 
-/// `None` when nothing runs.
+/// Records one user's workloads. Returns `None` if the user's service manager is not running.
 async fn record_of(context: &Context, user: &Lingering) -> Result<Option<Record>, String> {
     if !has_manager(context, user).await? {
         return Ok(None);
@@ -186,14 +186,14 @@ async fn record_of(context: &Context, user: &Lingering) -> Result<Option<Record>
     }
 }
 
-/// Without one nothing runs.
+/// Returns whether the user's service manager is running. Without it, the user has no workloads.
 async fn has_manager(context: &Context, user: &Lingering) -> Result<bool, String> {
     let manager = context.systemd.unit(&user.manager()).await.map_err(|error| chain(&error))?;
     Ok(!matches!(manager.active.as_str(), "inactive" | "failed"))
 }
 
-/// Starts what the recorded users ran and what does not run; answers with what was started. What cannot
-/// be done is logged, and left to `Verify` to judge.
+/// Starts the recorded users' workloads that are down, and returns those that it started. Failures
+/// are logged and left for `Verify` to detect.
 pub(crate) async fn restore(context: &Context, record: &Record, grace: Duration) -> Vec<String> {
     if record.users.is_empty() {
         return Vec::new();
@@ -202,7 +202,7 @@ pub(crate) async fn restore(context: &Context, record: &Record, grace: Duration)
     let users = match found(context).await {
         Ok(users) => users,
         Err(error) => {
-            warn!("what users ran cannot be restored: {}", chain(&error));
+            warn!("cannot restore the users' workloads: {}", chain(&error));
             return Vec::new();
         }
     };
@@ -221,7 +221,7 @@ async fn restore_of(
     match bring_back(context, user, own, grace).await {
         Ok(started) => sentences(&user.name, started),
         Err(why) => {
-            warn!("what {} ran cannot be restored: {why}", user.name);
+            warn!("cannot restore the workloads of {}: {why}", user.name);
             Vec::new()
         }
     }
@@ -242,7 +242,7 @@ async fn bring_back(
     }
 }
 
-/// Waits for the user's manager, which logind starts; starts it when nobody does.
+/// Waits for logind to start the user's service manager, and starts the manager if logind does not.
 async fn await_manager(context: &Context, user: &Lingering, grace: Duration) -> Result<(), String> {
     let (name, deadline) = (user.manager(), Instant::now() + grace + STARTING);
     let mut started = false;
@@ -265,7 +265,7 @@ async fn await_manager(context: &Context, user: &Lingering, grace: Duration) -> 
     }
 }
 
-/// Adds what is wrong with what the recorded users ran.
+/// Verifies the recorded users' workloads and adds the results to `all`.
 pub(crate) async fn verify(
     context: &Context,
     record: &Record,
@@ -281,7 +281,7 @@ pub(crate) async fn verify(
     for (name, said) in record.users.keys().zip(join_all(asked).await) {
         match said {
             Ok(said) => all.add(name, said),
-            Err(why) => all.failing.push(format!("what {name} ran cannot be seen: {why}")),
+            Err(why) => all.failing.push(format!("cannot inspect the workloads of {name}: {why}")),
         }
     }
     Ok(())
@@ -294,7 +294,7 @@ async fn judge(
 ) -> Result<Judgement, String> {
     let Some(user) = user else {
         return Err(
-            "there is no such user any more who lingers (loginctl enable-linger)".to_owned()
+            "the user no longer exists or no longer has lingering enabled (loginctl enable-linger)".to_owned()
         );
     };
     let manager = user.manager();
@@ -309,7 +309,8 @@ async fn judge(
     }
 }
 
-/// Adds what is to be expected of what the users who count run, and names those who do not answer.
+/// Adds the predicted effect of a reboot on the configured users' workloads to `all`, with a
+/// warning for each user whose helper fails.
 pub(crate) async fn foresee(context: &Context, all: &mut Outlook) -> Result<(), WorkloadError> {
     if context.users.is_empty() {
         return Ok(());
@@ -338,7 +339,7 @@ async fn foresee_of(context: &Context, user: &Lingering) -> Result<Outlook, Stri
     }
 }
 
-/// Users who linger now, by name.
+/// Returns the users who have lingering enabled, keyed by name.
 async fn found(context: &Context) -> Result<BTreeMap<String, Lingering>, WorkloadError> {
     let users = context.systemd.lingering().await?;
     Ok(users.into_iter().map(|user| (user.name.clone(), user)).collect())
@@ -365,8 +366,8 @@ async fn ask(
     let answer = as_user::ask(context.systemd.bus(), &asked, &order).await;
     let answer = answer.map_err(|error| chain(&error))?;
     let answer = serde_json::from_str(&answer);
-    match answer.map_err(|_| format!("the answer of {unit} is no such document"))? {
-        // It is the user's word, and shown to others.
+    match answer.map_err(|_| format!("{unit} returned an invalid response"))? {
+        // Sanitize the error text: the user controls it, and it is shown to administrators.
         Answer::Unable(why) => Err(plain(&why)),
         answer => Ok(answer),
     }
@@ -375,10 +376,10 @@ async fn ask(
 fn odd(answer: &Answer) -> String {
     let word = match answer {
         Answer::Recorded(_) => "a record",
-        Answer::Restored(_) => "a list of what was started",
-        Answer::Judged(_) => "a judgement",
-        Answer::Foreseen(_) => "an outlook",
-        Answer::Unable(_) => "an excuse",
+        Answer::Restored(_) => "a list of started workloads",
+        Answer::Judged(_) => "a verification result",
+        Answer::Foreseen(_) => "a reboot prediction",
+        Answer::Unable(_) => "an error",
     };
-    format!("the answer is {word}, which is not what was asked for")
+    format!("unexpected response from the user's helper process: {word}")
 }

@@ -1,4 +1,5 @@
-//! `Verify`: is the node as good as it was?
+//! The `Verify` method: checks that the node's workloads and health checks are as healthy as before
+//! the update.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +23,11 @@ use tracing::warn;
 use super::{checks, look::look_closely, record_file, restore::down, users};
 use crate::{context::Context, error::WorkloadError};
 
-/// The journal is read for this many failed units.
+/// The maximum number of failed units whose journal output is quoted in a health report.
 const QUOTED_UNITS: usize = 5;
 
-/// What is still starting, the users' included, by the record if there is one.
+/// Returns the workloads that are still starting, including users' workloads. Uses the workload
+/// record if there is one.
 pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
     Ok(match record_file::load(context)? {
         Some(record) => judge_all(context, &context.spared(record).await).await?.awaited,
@@ -33,11 +35,12 @@ pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
     })
 }
 
-/// What is at work now, and would be cut off by a disturbance: sentences.
+/// Describes the running jobs and deployments that a drain would interrupt.
 pub async fn at_work(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let mut units = context.systemd.under_way().await?;
     units.retain(|name, _| !any_matches(&context.ignore, name));
-    // A user from a directory service has no name in /etc/passwd, but logind knows those who linger.
+    // A user from a directory service is not in `/etc/passwd`, but logind knows the names of users
+    // with lingering enabled.
     let lingering =
         if context.users.is_empty() { Vec::new() } else { context.systemd.lingering().await? };
     let may_delay = |user: &Credentials| {
@@ -56,7 +59,8 @@ async fn judge_all(context: &Context, record: &Record) -> Result<Judgement, Work
     Ok(all)
 }
 
-/// Without a record nothing is missed, and what is still starting is not interrupted all the same.
+/// Returns the units that are still starting when there is no workload record. No workload is
+/// required then, but starting units should still not be interrupted.
 async fn awaited_in_general(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
     let mut units = context.systemd.under_way().await?;
     units.retain(|name, _| !any_matches(&context.ignore, name));
@@ -64,8 +68,9 @@ async fn awaited_in_general(context: &Context) -> Result<Vec<Awaited>, WorkloadE
     Ok(Observed { units, at: Some(clock::wall()), ..Observed::default() }.awaited(&record))
 }
 
-/// Compares the node with the record. Without a record nobody can tell a new failure from an old
-/// one: then only what restarts over and over between two calls is seen, and what the admin's checks say.
+/// Compares the node's workloads with the record and runs the health checks. Without a record, new
+/// failures cannot be told from old ones, so only restart loops between two calls and failing
+/// health checks are reported.
 pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
     let record = record_file::load(context)?;
     let (mut all, known) = if let Some(record) = record {
@@ -73,7 +78,7 @@ pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
         (judge_all(context, &record).await?, record.checks)
     } else {
         warn!(
-            "there is no record: looked for services that keep restarting, and made the admin's checks"
+            "there is no workload record: checking only for restart loops and running the health checks"
         );
         let restarts = restarts(context, Containers::new()).await?;
         let awaited = awaited_in_general(context).await?;
@@ -99,12 +104,13 @@ pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
     Ok(report)
 }
 
-/// Adds their own errors to the sentences of the first failed units. These sentences move to the front, because
-/// a failure's reason has room for only a few.
+/// Appends an error from the journal to the messages of the first failed units. Those messages move
+/// to the front, because the failure reason has room for only a few.
 async fn quote_errors(context: &Context, report: &mut HealthReport) {
     let units: Vec<String> = report.missing_units().take(QUOTED_UNITS).cloned().collect();
     for unit in units.iter().rev() {
-        // The last lines of a unit that was stopped are no error.
+        // Quote only failed units: the last log lines of a unit that was merely stopped are not an
+        // error.
         let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
         let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
         let Some(index) = report.failing.iter().position(is_failure) else { continue };
@@ -117,19 +123,21 @@ async fn quote_errors(context: &Context, report: &mut HealthReport) {
     }
 }
 
-/// What is wrong with the workloads of the system, or of the user whose process this is.
+/// Verifies the recorded workloads of the system, or of one user in a per-user helper.
 pub(crate) async fn judge(context: &Context, record: &Record) -> Result<Judgement, WorkloadError> {
     let seen = look_closely(context, record).await?;
     let failing = seen.observed.failing(record);
     let (awaited, missing) = (seen.observed.awaited(record), seen.observed.missing(record));
-    // What need not be back is tried for as long as the node has to wait anyway.
+    // Optional workloads are retried only while a required one is failing and the node has to wait
+    // anyway.
     let due = if failing.is_empty() { BTreeSet::new() } else { down(record, &seen.observed) };
     context.bringing().down = due;
-    // Units that fail now have their sentence, or are excused.
+    // Collect the workloads to exempt from restart-loop detection. Units that fail now are already
+    // reported or excused.
     let mut known = record.failing.clone();
     let lenient = record.units.iter().filter(|unit| unit.restore != Restore::Required);
     known.extend(lenient.map(|unit| unit.name.clone()));
-    // What restarted over and over before is excused, too.
+    // Workloads that were already in a restart loop before the update are exempt too.
     let restless = record.units.iter().filter(|unit| unit.restless);
     known.extend(restless.map(|unit| unit.name.clone()));
     let restless = record.containers.iter().filter(|own| own.restless);
@@ -148,7 +156,7 @@ pub(crate) async fn judge(context: &Context, record: &Record) -> Result<Judgemen
     })
 }
 
-/// How often each of what runs was restarted by itself.
+/// Returns how often each running unit and container has been restarted automatically.
 async fn restarts(context: &Context, containers: Containers) -> Result<Restarts, WorkloadError> {
     let mut now: Restarts = context.systemd.restarts().await?;
     now.retain(|name, _| !any_matches(&context.ignore, name));

@@ -1,4 +1,5 @@
-//! The file that says which containers are being recreated.
+//! Reads and writes the journal file that tracks pulled container images and the containers being
+//! recreated from them.
 
 use lockkeeper_core::container_images::recreate::{Journal, SCHEMA};
 use lockkeeper_host::state_file;

@@ -1,8 +1,8 @@
-//! Containers recreated from what was pulled: at the end of `Restore`, under the slot, and back again when
-//! they are not healthy.
+//! Recreates containers from newly pulled images at the end of `Restore`, while the node holds its
+//! lock slot, and rolls them back if they are unhealthy.
 //!
-//! What is to be changed is written down before anything is, and each change before it is begun. What was
-//! cut off is rolled back, and taken in the next cycle.
+//! The list of changes is written to a journal first, and so is each change before it starts. An
+//! interrupted change is rolled back and retried in the next cycle.
 
 use tracing::{info, warn};
 
@@ -30,15 +30,16 @@ pub(crate) mod journal;
 mod prospects;
 mod take;
 
-/// Why an image is denied that was healthy itself.
-const WITH_IT: &str = "the update it was taken with has failed";
+/// The reason stored for denying a container image that was healthy, but was part of a failed
+/// update.
+const WITH_IT: &str = "it was part of an update that failed";
 
-/// After all is restored: takes what was pulled, once in each cycle, in the order that containers need each
-/// other. Answers with what was recreated. What is not healthy then is on the old image again, and
-/// [`verify`] says so.
+/// Recreates containers from pulled images in dependency order, once per cycle, after workloads
+/// have been restored. Returns the recreated containers. Unhealthy ones are rolled back to their
+/// old image, which [`verify_recreated`] then reports.
 pub(crate) async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
-    // Only a cycle writes it, and there is one at a time.
+    // Reading the journal's cycle needs no lock: only a cycle writes it, and cycles never overlap.
     if read(context)?.cycle == Some(record.taken) {
         if read(context)?.changes.is_empty() {
             return Ok(Vec::new());
@@ -59,7 +60,7 @@ pub(crate) async fn after_restore(context: &Context) -> Result<Vec<String>, Work
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     let mut changes = plan(context, &record, &work.journal, &rules).await?;
-    // What could not be rolled back yet, from a cycle before this one, is still to be.
+    // Carry over rollbacks that an earlier cycle could not finish.
     let left = work.journal.left();
     changes.retain(|change| !left.iter().any(|own| own.is_about(change)));
     let changes = left.into_iter().chain(in_order(&record, changes)).collect();
@@ -69,7 +70,7 @@ pub(crate) async fn after_restore(context: &Context) -> Result<Vec<String>, Work
     work.take_all().await
 }
 
-/// What is newer, may be taken and was not denied.
+/// Returns a change for each image tag whose newer pulled image is allowed and has not been denied.
 async fn plan(
     context: &Context,
     record: &Record,
@@ -99,7 +100,7 @@ async fn plan(
             let moved = here.as_ref() != Some(&pulled.stood_for) && here.as_ref() != Some(new);
             if moved || client.image(new).await?.is_none() {
                 info!(
-                    "{reference} ({engine}) is another image than when it was pulled: left alone"
+                    "{reference} ({engine}) has changed since it was pulled: skipping it"
                 );
                 continue;
             }
@@ -120,13 +121,13 @@ async fn plan(
             let [old] = old[..] else {
                 if !old.is_empty() {
                     warn!(
-                        "{reference} ({engine}): its containers run different images: left alone"
+                        "{reference} ({engine}): its containers run different images: skipping it"
                     );
                 }
                 continue;
             };
             let (old, new) = (old.clone(), new.clone());
-            info!("{reference} ({engine}) is {} now: taking {}", short(&old), short(&new));
+            info!("{reference} ({engine}): updating from image {} to {}", short(&old), short(&new));
             let (reference, step) = (reference.clone(), Step::Planned);
             changes.push(Change { engine, reference, old, new, containers, step });
         }
@@ -134,9 +135,8 @@ async fn plan(
     Ok(changes)
 }
 
-/// Looks at what was recreated: what is not well is put back on its old image. In a failed cycle,
-/// all of it is. Answers with sentences for images that did not do, as
-/// [`Journal::failing`] has them.
+/// Checks the recreated containers and rolls unhealthy ones back to their old image. In a failed
+/// cycle, rolls back all of them. Returns the failure messages from [`Journal::failing`].
 pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>, WorkloadError> {
     let failed = matches!(cycle, CycleState::Failed);
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
@@ -145,7 +145,8 @@ pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>,
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
         return Ok(Vec::new());
     }
-    // A failed machine is polled often. Its pull is cancelled only if a container may need a rollback.
+    // A failed machine is verified often, so cancel a running pull only if a container may need a
+    // rollback.
     let is_taken = |change: &Change| matches!(change.step, Step::Taken { .. });
     let turn = if !begun || journal.changes.iter().any(is_taken) {
         Some(context.moving.preempt().await)
@@ -156,7 +157,7 @@ pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>,
     let mut work = Work::new(context, &record, read(context)?).await?;
     work.finish().await?;
     if !begun {
-        // Nothing is taken in a cycle that has failed.
+        // Mark the failed cycle as handled, so that it recreates no containers later.
         work.journal.settle();
         work.journal.cycle = Some(record.taken);
         work.write()?;
@@ -175,9 +176,10 @@ pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>,
     Ok(work.journal.failing(cycle))
 }
 
-/// The node is well: what was taken is what it has now.
+/// Accepts the recreated containers after a successful cycle, by clearing their changes from the
+/// journal.
 pub fn settle(context: &Context) -> Result<(), WorkloadError> {
-    // While images are pulled nothing was taken.
+    // If a pull holds the lock, no container was recreated, so there is nothing to confirm.
     let Some(_turn) = context.moving.try_lock() else { return Ok(()) };
     let mut journal = read(context)?;
     if journal.settle() {
@@ -186,7 +188,7 @@ pub fn settle(context: &Context) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// Notes what a name is in its registry. Under the turn of who moves names.
+/// Records in the journal which image was pulled for a tag. The caller must hold the retag lock.
 pub(crate) fn note_pulled(context: &Context, pulled: Pulled) -> Result<(), WorkloadError> {
     let mut journal = read(context)?;
     if journal.pulled(pulled.engine, &pulled.reference) != Some(&pulled) {

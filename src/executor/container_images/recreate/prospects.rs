@@ -1,4 +1,5 @@
-//! Which containers of a name could be recreated, by whom, and why the others are not.
+//! Determines which containers of an image tag can be recreated, whether by their systemd unit or
+//! by Compose, and why the others cannot.
 
 use lockkeeper_containers::{Client, compose};
 use lockkeeper_core::{
@@ -18,26 +19,26 @@ use tokio::sync::OnceCell;
 
 use super::{Context, WorkloadError, journal::read};
 
-/// Why a container is not recreated.
+/// The reason why a container cannot be recreated from a newer image.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotRecreated {
-    #[error("lockkeeper is to leave it alone, or it has just been started")]
+    #[error("it is ignored by the configuration, or has only just been started")]
     Unrecorded,
-    #[error("{0} has the same image, and would follow unwatched")]
+    #[error("{0} uses the same image and would switch to the new one without a health check")]
     Follower(String),
     #[error("{}", .0.why)]
     Obstacle(Obstacle),
-    #[error("its labels do not say how it was brought up")]
+    #[error("its labels do not show how it was created")]
     Unlabelled,
-    #[error("{0} holds its project in the foreground")]
+    #[error("{0} runs its Compose project in the foreground")]
     Held(String),
     #[error("{}", chain(.0))]
     Compose(compose::ComposeError),
 }
 
-/// For each container that does not run the image `newest`: who recreates it, or why nobody does. The name
-/// must not move while something would take what it stands for at its next start without being looked at:
-/// then none is recreated.
+/// Returns how to recreate each container that does not run the image `newest`, or why that is
+/// impossible. If repointing the tag would make any workload use the new image unverified at its
+/// next start, no container is recreated.
 pub(super) async fn prospects(
     around: &Around<'_>,
     named: &Named,
@@ -49,7 +50,7 @@ pub(super) async fn prospects(
     }
     let Around { client, record, all, .. } = around;
     let services = around.services().await?;
-    // Whoever spells the name in another way has it move as well.
+    // A container that spells the same image reference differently would also get the new image.
     let (mut found, mut follows) = (Vec::new(), named.spelled_otherwise(all).map(str::to_owned));
     for name in behind {
         let mut recorded = record.containers.iter();
@@ -57,7 +58,8 @@ pub(super) async fn prospects(
         let maker = if let Some(recorded) = recorded {
             maker(around, services, recorded, &mut follows).await?
         } else {
-            // Nobody would look at how it does after its next start.
+            // An unrecorded container would get the new image at its next start, without a health
+            // check.
             follows = Some(name.clone());
             Err(NotRecreated::Unrecorded)
         };
@@ -74,7 +76,7 @@ pub(super) async fn prospects(
     Ok(found)
 }
 
-/// The units that are to recreate containers, and those of another engine's containers.
+/// Returns the units that will recreate containers, and the units of containers on other engines.
 fn known<'a>(
     found: &'a [(String, Result<Maker, NotRecreated>)],
     record: &'a Record,
@@ -88,18 +90,20 @@ fn known<'a>(
     makers.chain(others.filter_map(|own| own.unit.as_deref())).collect()
 }
 
-/// Where containers of one engine are looked at, for all of its names.
+/// The data needed to decide which containers of one engine can be recreated, shared by all its
+/// image tags.
 pub(crate) struct Around<'a> {
     context: &'a Context,
     client: &'a Client,
     record: &'a Record,
     all: &'a [Named],
-    /// What systemd has loaded, once somebody has to know: each of them is a question of its own.
+    /// The services that systemd has loaded. Fetched lazily, because each service costs a D-Bus
+    /// query.
     services: OnceCell<Units>,
 }
 
 impl<'a> Around<'a> {
-    /// `all`: what the engine's running containers name.
+    /// `all` lists the image references that the engine's running containers use.
     #[must_use]
     pub fn new(
         context: &'a Context,
@@ -153,7 +157,8 @@ async fn maker(
     Ok(same.map(|()| Maker::Compose(service)).map_err(NotRecreated::Compose))
 }
 
-/// What is to become of each container that does not run the image `newest`.
+/// Reports for each container that does not run the image `newest` whether the next cycle will
+/// recreate it, or why not.
 pub(crate) async fn fates(
     around: &Around<'_>,
     named: &Named,
@@ -163,7 +168,7 @@ pub(crate) async fn fates(
     let denied = journal.denied(around.client.engine(), &named.reference, newest);
     let id = short(newest);
     let denied = denied.map(|why| {
-        format!("it did not do here ({why}; `rebootctl allow {id}` lets it be taken again)")
+        format!("it failed on this machine ({why}; run `rebootctl allow {id}` to try it again)")
     });
     let found = prospects(around, named, newest).await?;
     let fate = |maker: Result<Maker, NotRecreated>| match (maker, denied.clone()) {

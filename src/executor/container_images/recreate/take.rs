@@ -1,4 +1,5 @@
-//! One change: there, and back.
+//! Applies and rolls back container image changes: repoints the tag, recreates the containers, and
+//! waits until they are healthy.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,37 +23,38 @@ use tracing::{info, warn};
 
 use super::{Context, WorkloadError, journal::write, record_file};
 
-/// What is wrong with the recreated container of this name.
+/// The way in which a recreated container has failed. Each variant holds the container's name.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unwell {
     #[error("{0} is gone")]
     Gone(String),
-    #[error("{0} was restarted by itself")]
+    #[error("{0} was replaced by a new container")]
     Replaced(String),
     #[error("{0} was restarted by its engine")]
     Restarted(String),
-    #[error("{0} does not run")]
+    #[error("{0} is not running")]
     Stopped(String),
     #[error("{0} is unhealthy")]
     Unhealthy(String),
 }
 
-/// The repository that keeps the old image of each name: without a name, a plain prune would take the rollback.
+/// The local repository in which previous images are tagged, so that a prune does not delete the
+/// image needed for a rollback.
 const KEPT: &str = "localhost/lockkeeper/before";
-/// No change is begun later than this after the first.
+/// The time budget for all image changes of a cycle. No further change starts once it is used up.
 const TOGETHER: Duration = Duration::from_secs(1200);
-/// How long a unit may take to stop and to start.
+/// How long a container's unit may take to stop and start again.
 const RESTARTING: Duration = Duration::from_secs(180);
-/// How long a container may take to run that was asked for.
+/// How long a recreated container may take to start running.
 const APPEARING: Duration = Duration::from_secs(30);
-/// How long it may take to be healthy where it has no limit of its own.
+/// How long a container without its own health timeout may take to become healthy.
 const HEALTHY: Duration = Duration::from_secs(120);
-/// One without a health check is to run for so long.
+/// How long a container without a health check must keep running to count as healthy.
 const SETTLING: Duration = Duration::from_secs(3);
-/// Between two looks.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// The changes of a cycle, and what they need.
+/// Applies and rolls back the container image changes of one cycle, and keeps their journal up to
+/// date.
 pub(super) struct Work<'a> {
     pub(super) journal: Journal,
     context: &'a Context,
@@ -78,7 +80,7 @@ impl<'a> Work<'a> {
         write(self.context, &self.journal)
     }
 
-    /// Takes everything that is planned; answers with the containers that were recreated.
+    /// Applies all planned image changes and returns the containers that were recreated.
     pub(super) async fn take_all(&mut self) -> Result<Vec<String>, WorkloadError> {
         let deadline = Instant::now() + TOGETHER;
         let mut taken = Vec::new();
@@ -87,15 +89,15 @@ impl<'a> Work<'a> {
                 continue;
             }
             if Instant::now() >= deadline {
-                warn!("no time is left for all newer images: the rest is for the next cycle");
+                warn!("out of time for container image updates: the rest will follow in the next cycle");
                 break;
             }
             match self.still_the_same(at).await {
                 Ok(()) => taken.extend(self.take(at).await?),
-                Err(why) => info!("{} is left alone: {why}", self.journal.changes[at].reference),
+                Err(why) => info!("skipping {}: {why}", self.journal.changes[at].reference),
             }
         }
-        // What was not begun is nobody's concern any more.
+        // Discard the changes that were never started.
         self.drop_planned()?;
         Ok(taken)
     }
@@ -106,8 +108,9 @@ impl<'a> Work<'a> {
         if self.journal.changes.len() == before { Ok(()) } else { self.write() }
     }
 
-    /// Whether Compose would make the containers as they are but for the image, also by now. To the first
-    /// Compose the image is a part of what it compares, so this comes before the name moves.
+    /// Checks again that Compose would recreate the containers unchanged except for the image.
+    /// Compose v1 includes the image in its comparison, so this must run before the tag is
+    /// repointed.
     async fn still_the_same(&self, at: usize) -> Result<(), String> {
         let change = &self.journal.changes[at];
         let client = self.client(change.engine)?;
@@ -150,15 +153,15 @@ impl<'a> Work<'a> {
         self.write()
     }
 
-    /// Has the record know the containers that were recreated.
+    /// Stores the ids of recreated containers in the workload record.
     fn note(&self, change: &Change, ids: &[String]) -> Result<(), WorkloadError> {
         let names = change.containers.iter().map(|own| own.name.as_str());
         let known: Vec<(&str, &str)> = names.zip(ids.iter().map(String::as_str)).collect();
         record_file::note_ids(self.context, change.engine, &known)
     }
 
-    /// Goes back from a change, for `why`. That this has not led to anything healthy either is for `Verify`
-    /// to see: the containers are part of the record.
+    /// Rolls an image change back for the reason `why`. If the old image is unhealthy too, `Verify`
+    /// detects that, because the containers are in the workload record.
     pub(super) async fn go_back(
         &mut self,
         at: usize,
@@ -167,23 +170,23 @@ impl<'a> Work<'a> {
         let change = self.journal.changes[at].clone();
         let (old, new) = (short(&change.old), short(&change.new));
         let cause = why.as_deref().unwrap_or("it was interrupted");
-        warn!("{} ({}): back from {new} to {old}: {cause}", change.reference, change.engine);
+        warn!("{} ({}): rolling back from {new} to {old}: {cause}", change.reference, change.engine);
         self.journal.go_back(at, why.clone());
         self.write()?;
         if let Err(error) = self.point(&change, &change.old).await {
-            // Until it does, the node is not well.
+            // The node counts as unhealthy until the tag points at the old image again.
             warn!("{} ({}): {error}", change.reference, change.engine);
             return Ok(());
         }
         match self.remake(&change, &change.old).await {
             Ok(ids) => {
                 self.note(&change, &ids)?;
-                info!("{} ({}) runs as {old} again", change.reference, change.engine);
+                info!("{} ({}) runs image {old} again", change.reference, change.engine);
             }
             Err(error) => {
                 warn!("{} ({}): {error}", change.reference, change.engine);
                 if !self.all_run(&change, &change.old).await {
-                    // It stays what is to be rolled back, and is tried again with each look.
+                    // Leave the rollback pending, so that each health check retries it.
                     return Ok(());
                 }
             }
@@ -192,7 +195,8 @@ impl<'a> Work<'a> {
         self.write()
     }
 
-    /// Goes back once more from a change that could not be rolled back, unless it is in other hands now.
+    /// Retries an unfinished rollback, unless the tag or its containers have been changed outside
+    /// lockkeeper since.
     async fn go_back_again(&mut self, at: usize, why: Option<String>) -> Result<(), WorkloadError> {
         let change = &self.journal.changes[at];
         let (reference, engine) = (change.reference.clone(), change.engine);
@@ -214,14 +218,15 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// What is there of a change; `None` when its engine is not at work.
+    /// Returns the current state of a change's tag, containers and units, or `None` if the
+    /// container engine is not running.
     async fn seen(&self, change: &Change) -> Result<Option<Seen>, WorkloadError> {
         let Some(client) = self.clients.get(&change.engine) else { return Ok(None) };
         let stands_for = client.image(&change.reference).await?.map(|here| here.id);
         let old_is_here = client.image(&change.old).await?.is_some();
         let mut containers = Vec::new();
         for Remade { name, .. } in &change.containers {
-            // One that cannot be seen is just ending.
+            // Inspection fails for a container that is just exiting, so treat it as absent.
             let image = client.image_of(name).await.unwrap_or_default();
             containers.extend(image.map(|image| (name.clone(), image)));
         }
@@ -231,7 +236,7 @@ impl<'a> Work<'a> {
         Ok(Some(Seen { stands_for, old_is_here, containers, not_loaded }))
     }
 
-    /// Whether each of the containers runs this image; whether it is well is for `Verify` to see.
+    /// Returns whether all containers of `change` run `image`. Their health is left to `Verify`.
     async fn all_run(&self, change: &Change, image: &str) -> bool {
         let Ok(client) = self.client(change.engine) else { return false };
         for Remade { name, .. } in &change.containers {
@@ -242,7 +247,7 @@ impl<'a> Work<'a> {
         true
     }
 
-    /// Ends what was cut off: a change that was begun is rolled back.
+    /// Rolls back image changes that were interrupted, and retries unfinished rollbacks.
     pub(super) async fn finish(&mut self) -> Result<(), WorkloadError> {
         for at in 0..self.journal.changes.len() {
             match self.journal.changes[at].step.clone() {
@@ -254,7 +259,8 @@ impl<'a> Work<'a> {
         self.drop_planned()
     }
 
-    /// After a boot all containers are others: what runs the new image is what is to be watched.
+    /// Updates the stored ids of the containers that run a new image, because a reboot replaces the
+    /// containers.
     pub(super) async fn look_anew(&mut self) -> Result<(), WorkloadError> {
         for at in 0..self.journal.changes.len() {
             let change = self.journal.changes[at].clone();
@@ -268,14 +274,14 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// What is wrong with a change that was taken.
+    /// Returns the first failure among the containers of an applied image change, if any.
     pub(super) async fn wrong(&self, at: usize) -> Option<Unwell> {
         let Change { engine, containers, step: Step::Taken { ids }, .. } =
             self.journal.changes.get(at)?
         else {
             return None;
         };
-        // An engine that does not answer is the node's failure, not the image's.
+        // An unresponsive container engine is a failure of the node, so do not blame the image.
         let client = self.clients.get(engine)?;
         for (Remade { name, .. }, id) in containers.iter().zip(ids) {
             let unwell = match client.inspect(name).await.ok()? {
@@ -295,7 +301,8 @@ impl<'a> Work<'a> {
         self.clients.get(&engine).ok_or_else(|| format!("{engine} is not running"))
     }
 
-    /// Has the name stand for `image`.
+    /// Points the change's tag at `image`, and keeps the old image under another tag for a
+    /// rollback.
     async fn point(&self, change: &Change, image: &str) -> Result<(), String> {
         let Change { engine, reference, old, .. } = change;
         let failed = |error: ContainerError| chain(&error);
@@ -306,8 +313,9 @@ impl<'a> Work<'a> {
         client.tag(image, &tag).await.map_err(failed)
     }
 
-    /// Has the containers run what the name stands for, `image`. Answers with their ids, or why not. On the
-    /// rollback, one that does not come is no reason to leave the others where they are.
+    /// Recreates the change's containers from `image`, which the tag must already point at, and
+    /// returns their ids. During a rollback, one failing container does not stop the others from
+    /// being recreated.
     async fn remake(&self, change: &Change, image: &str) -> Result<Vec<String>, String> {
         let client = self.client(change.engine)?;
         let mut first = Ok(());
@@ -328,7 +336,8 @@ impl<'a> Work<'a> {
         Remade { name, maker }: &Remade,
         image: &str,
     ) -> Result<(), String> {
-        // Another container of the same unit or service may have had it recreated.
+        // Recreating another container of the same unit or Compose service may already have
+        // recreated this one.
         if !runs(client, name, image).await {
             self.make(client, maker).await?;
         }
@@ -344,7 +353,8 @@ impl<'a> Work<'a> {
             Maker::Unit(unit) => {
                 let units = std::slice::from_ref(unit);
                 let failed = |error: SystemdError| chain(&error);
-                // One that does not run is not restarted, and one that runs is not started.
+                // The restart affects only a running unit and the start only a stopped one, so
+                // request both.
                 systemd.restart(units, RESTARTING).await.map_err(failed)?;
                 systemd.start(units, RESTARTING).await.map_err(failed)?;
                 Ok(())
@@ -352,7 +362,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Waits until the container is there, and runs the image.
+    /// Waits until the container is running with the given image.
     async fn up(
         &self,
         client: &Client,
@@ -368,7 +378,7 @@ impl<'a> Work<'a> {
             if Instant::now() >= deadline {
                 let (image, secs) = (short(image), APPEARING.as_secs());
                 return Err(format!(
-                    "{name} does not run as {image} of {} after {secs} s",
+                    "{name} is not running image {image} of {} after {secs} s",
                     change.reference
                 ));
             }
@@ -377,14 +387,14 @@ impl<'a> Work<'a> {
     }
 }
 
-/// Whether a container runs, and is of this image. One that cannot be seen does not: it may just be ending,
-/// for which Podman has words of its own.
+/// Returns whether a container is running with the given image. An inspection error counts as not
+/// running, because Podman reports errors for containers that are just exiting.
 async fn runs(client: &Client, name: &str, image: &str) -> bool {
     client.inspect(name).await.ok().flatten().is_some_and(|now| now.running)
         && client.image_of(name).await.unwrap_or_default().as_deref() == Some(image)
 }
 
-/// Waits until each container runs the image and is healthy; answers with their ids.
+/// Waits until each container of `change` is healthy on `image`, and returns the container ids.
 async fn await_all(
     client: &Client,
     record: &Record,
@@ -399,21 +409,22 @@ async fn await_all(
         let limit = record.containers.iter().find(own).and_then(|c| c.health_timeout_secs);
         let limit = limit.map_or(HEALTHY, Duration::from_secs);
         if client.image_of(name).await.map_err(|error| chain(&error))?.as_deref() != Some(image) {
-            return Err(format!("{name} does not run as {}", short(image)));
+            return Err(format!("{name} is not running image {}", short(image)));
         }
         ids.push(await_health(client, name, limit).await?);
     }
     Ok(ids)
 }
 
-/// Waits until a container is healthy, or has run for a while; answers with its id.
+/// Waits until a container is healthy, or has run for `MIN_UPTIME` if it has no health check.
+/// Returns the container id.
 async fn await_health(client: &Client, name: &str, limit: Duration) -> Result<String, String> {
     let begun = Instant::now();
     let mut first: Option<Container> = None;
     loop {
         let now = match client.inspect(name).await {
             Ok(now) => now,
-            // An engine that cannot say is no fault of the image's, unless it never can.
+            // An engine error is not the image's fault, so retry until the timeout.
             Err(_) if begun.elapsed() < limit => {
                 sleep(EVERY).await;
                 continue;
@@ -421,11 +432,11 @@ async fn await_health(client: &Client, name: &str, limit: Duration) -> Result<St
             Err(error) => return Err(chain(&error)),
         };
         let Some(now) = now.filter(|now| now.running) else {
-            return Err(format!("{name} does not run any more"));
+            return Err(format!("{name} is no longer running"));
         };
         let before = first.get_or_insert_with(|| now.clone());
         if before.id != now.id || before.restarts != now.restarts {
-            return Err(format!("{name} does not keep running"));
+            return Err(format!("{name} keeps restarting"));
         }
         match now.health {
             Health::Healthy => return Ok(now.id),

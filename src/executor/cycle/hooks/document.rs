@@ -1,5 +1,5 @@
-//! What a hook is told: one JSON document on its standard input, and the least of it as variables for
-//! shells. docs/hooks.md describes both.
+//! The input for hooks: a JSON document on standard input, with its main fields repeated as
+//! environment variables for shell scripts. docs/hooks.md describes both.
 
 use lockkeeper_api::{executor::Cycle, rollback::Change};
 use lockkeeper_config as config;
@@ -14,10 +14,10 @@ use serde::Serialize;
 
 use crate::{context::Context, error::WorkloadError};
 
-/// Format of the document.
+/// The schema version of the JSON document that hooks receive.
 const SCHEMA: u32 = 1;
 
-/// One package that changes.
+/// A package change as listed in the JSON input for hooks.
 #[derive(Serialize)]
 struct Package {
     name: String,
@@ -45,19 +45,20 @@ struct Fields<'a> {
     failing: Option<&'a str>,
 }
 
-/// The document, written.
+/// The serialized JSON document and the environment variables that are passed to a hook.
 pub(super) struct Document {
     text: String,
     environment: Vec<String>,
 }
 
 impl Document {
-    /// The document of a point: who this node is, and what is in its plan, from our own sources.
+    /// Builds the input for the hooks of `point`. The node's identity and the plan's contents come
+    /// from the executor's own sources, not from the agent.
     pub fn of(context: &Context, point: Point, cycle: &Cycle) -> Result<Self, WorkloadError> {
         let plan = cycle.plan.as_ref().map(|id| plans::load(&context.layout, id));
         let plan = plan.and_then(|loaded| {
             loaded
-                .inspect_err(|error| tracing::warn!("hooks are told no packages: {}", chain(error)))
+                .inspect_err(|error| tracing::warn!("cannot load the plan, so hooks receive no package list: {}", chain(error)))
                 .ok()
         });
         let image = plan.as_ref().and_then(|plan| plan.image.clone());

@@ -1,4 +1,5 @@
-//! What hooks have done in this cycle, and which are owed to it. Root's, and durable.
+//! Tracks which hooks have run in the current cycle and which are still due, in a root-owned state
+//! file that survives reboots.
 
 use std::path::Path;
 
@@ -8,19 +9,18 @@ use lockkeeper_host::state_file::{self, StateFileError};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-/// Format of the file.
 const SCHEMA: u32 = 1;
 
-/// The document.
+/// The stored progress of hooks in the current update cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
     schema: u32,
-    /// The node was drained, or that was begun.
+    /// Whether a drain has started and has not yet been undone by the `in-service` hooks.
     pub(super) drained: bool,
-    /// The hooks after a boot are owed.
+    /// Whether the `post-boot` hooks still have to run.
     post_boot: bool,
-    /// The failure that the hooks for it have been told of.
-    told: Option<String>,
+    /// The key of the failure for which the `on-failure` hooks have already run.
+    #[serde(rename = "told")] told: Option<String>,
 }
 
 impl Default for Mark {
@@ -30,12 +30,13 @@ impl Default for Mark {
 }
 
 impl Mark {
-    /// What cannot be read is taken to owe everything: a hook may run once too often.
+    /// Reads the hook state. If the file is unreadable, all hooks count as due: running a hook once
+    /// too often is acceptable.
     pub fn read(path: &Path) -> Self {
         match state_file::read(path, SCHEMA) {
             Ok(mark) => mark.unwrap_or_default(),
             Err(error) => {
-                warn!("which hooks have run is not known: {}", chain(&error));
+                warn!("cannot determine which hooks have run: {}", chain(&error));
                 Self { drained: true, post_boot: true, ..Self::default() }
             }
         }
@@ -48,12 +49,12 @@ impl Mark {
         state_file::write(path, self)
     }
 
-    /// A cycle begins to disturb the node.
+    /// Returns the hook state at the start of a drain.
     pub(crate) fn of_a_drain() -> Self {
         Self { drained: true, ..Self::default() }
     }
 
-    /// What ran before is running again.
+    /// Marks the `post-boot` hooks as due, after workloads have been restored.
     pub(crate) fn after_a_boot(self) -> Self {
         Self { post_boot: true, ..self }
     }
@@ -62,7 +63,7 @@ impl Mark {
         self.post_boot
     }
 
-    /// The hooks after a boot have done their part.
+    /// Marks the `post-boot` hooks as completed.
     pub fn settled(self) -> Self {
         Self { post_boot: false, ..self }
     }
@@ -76,7 +77,7 @@ impl Mark {
     }
 }
 
-/// Which failure it is: a roll-back that fails, too, is another one.
+/// Returns a key that identifies a cycle's failure. A rollback that fails too gets a different key.
 fn failure(cycle: &Cycle) -> String {
     let plan = cycle.plan.as_ref().map_or("", |plan| plan.as_str());
     format!("{plan} {}", cycle.failing.as_deref().unwrap_or_default())

@@ -1,7 +1,8 @@
-//! `RunHooks`: the admin's own programs, at fixed points of the cycle.
+//! The `RunHooks` method: runs the administrator's hook programs at fixed points of the update
+//! cycle.
 //!
-//! What a hook is told comes from our own store and from the system; the caller adds words for people.
-//! What has been drained, and which hooks are still owed to it, is written down before anything is run.
+//! The facts passed to hooks come from the executor's own state and from the system; the agent adds
+//! only descriptive text. The drain and the hooks still due for it are stored before any hook runs.
 
 use std::time::Duration;
 
@@ -24,16 +25,13 @@ mod mark;
 use document::Document;
 use mark::Mark;
 
-/// What failed after a boot is tried again no sooner.
+/// The minimum time between retries of failed `post-boot` hooks.
 const AGAIN: Duration = Duration::from_secs(30);
 
-/// The last try of the hooks after a boot that did not succeed, as long as this process lives.
+/// The time and reason of the last failure of the `post-boot` hooks. Not persisted.
 pub(crate) type Tried = Option<(Instant, String)>;
 
-/// Runs the hooks of a point, as far as they are due: what has been done for this cycle is done.
-///
-/// # Errors
-/// When what has been done cannot be read or written, or who this node is not be told.
+/// Runs the hooks for `point`, unless they are not due or have already run in this cycle.
 pub async fn run(
     context: &Context,
     bus: &Connection,
@@ -47,7 +45,8 @@ pub async fn run(
     match point {
         Point::PreLock => run.all(&cycle).await,
         Point::PreReboot => {
-            // What these hooks stop is to run again after the reboot.
+            // Update the workload record first, so that workloads that these hooks stop are
+            // restored after the reboot.
             record::renew(context, record::Before::Reboot).await;
             run.all(&cycle).await
         }
@@ -92,18 +91,19 @@ pub async fn run(
     }
 }
 
-/// `[hooks]`. With a configuration that cannot be read the strict side: each has a say.
+/// Returns the `[hooks]` settings. If the configuration is unreadable, returns the strict defaults,
+/// under which no hook is advisory.
 fn settings(context: &Context) -> Hooks {
     match config::load(&context.config) {
         Ok(loaded) => loaded.settings.hooks,
         Err(errors) => {
-            warn!("the configuration is not known, so every hook has a say: {errors}");
+            warn!("cannot read the configuration, so no hook is treated as advisory: {errors}");
             Settings::default().hooks
         }
     }
 }
 
-/// The hooks of one point.
+/// Runs the hooks of one point in the update cycle.
 struct Run<'a> {
     context: &'a Context,
     bus: &'a Connection,
@@ -112,7 +112,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Runs them in the order of their names.
+    /// Runs the point's hooks in file name order.
     async fn all(&self, cycle: &Cycle) -> Result<HooksReport, WorkloadError> {
         let set = format!("hooks.d/{}", self.point.word());
         let hooks = scripts::find(&self.context.config, &scripts::folders(&set));
@@ -141,11 +141,11 @@ impl Run<'_> {
         Ok(HooksReport::Refused { reason: refusals.join("; ") })
     }
 
-    /// Runs one; answers with what is wrong.
+    /// Runs one hook and returns the reason if it fails.
     async fn one(&self, hook: &Found, document: &Document) -> Option<String> {
         let program = match &hook.program {
             Ok(program) => program,
-            Err(why) => return Some(format!("is not run: {why}")),
+            Err(why) => return Some(format!("was not run: {why}")),
         };
         let point = self.point.word();
         let unit = format!("lockkeeper-hook-{point}-{}.service", hook.name);
