@@ -1,4 +1,6 @@
-//! The root side of lockkeeper: a D-Bus service, or the main process of one package transaction.
+//! The `lockkeeper-executor` binary, the privileged half of lockkeeper. Without arguments it runs
+//! the D-Bus service; its subcommands are the main processes of transient units, such as package
+//! transactions.
 
 use std::{
     io::{self, Write as _},
@@ -36,9 +38,9 @@ use lockkeeper_packages::{
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The root of the configuration.
+/// The root directory under which configuration files are looked up.
 const ROOT: &str = "/";
-/// A call to systemd, logind or the bus takes this long at most.
+/// The timeout for a call to systemd, logind or the bus.
 const ANSWER: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
@@ -49,7 +51,7 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
-        // The caller reads standard error.
+        // Print the error instead of logging it, because the caller reads standard error.
         Err(error) if args.first().is_some_and(|verb| verb == network_probe::VERB) => {
             eprintln!("{error:#}");
             ExitCode::from(PROBE_NOT_RUN)
@@ -99,10 +101,10 @@ fn run(args: &[String]) -> anyhow::Result<()> {
     }
 }
 
-/// What `rebootctl slots` asks for, as root. The answer is text, or a document for `list`.
+/// Runs a `rebootctl slots` subcommand as root. Prints text, or JSON for `list`.
 async fn slots(verb: &[&str]) -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
-        bail!("only root may do this");
+        bail!("managing image slots requires root");
     }
     let loaded = config::load(ROOT.as_ref());
     let settings = loaded.map_err(|errors| anyhow::anyhow!("{errors}")).map(|found| found.settings);
@@ -110,7 +112,8 @@ async fn slots(verb: &[&str]) -> anyhow::Result<()> {
         && let Some(verb) = Verb::parse(word)
         && is_sha256(image)
     {
-        // What was begun is ended, also when the configuration was broken since.
+        // Only starting a trial needs a valid configuration. A trial in progress must be able to
+        // finish even if the configuration has become invalid.
         let settings = if verb == Verb::Try { settings? } else { settings.unwrap_or_default() };
         writeln!(io::stdout(), "{}", verb.carry_out(settings, image).await?)?;
         return Ok(());
@@ -138,7 +141,7 @@ async fn slots(verb: &[&str]) -> anyhow::Result<()> {
             slots.load().await?.unwrap_or(said)
         }
         ["offer", ..] if follows => {
-            bail!("this machine follows a channel, which says what it runs ([channel])")
+            bail!("cannot offer a slot: this machine follows a channel, which decides what it runs ([channel])")
         }
         ["offer"] => slots.offer(None)?,
         ["offer", slot] => slots.offer(Some(name(slot)?))?,
@@ -150,7 +153,7 @@ async fn slots(verb: &[&str]) -> anyhow::Result<()> {
         }
         ["lacks", plan] => slots.write_lacks(&PlanId::parse(plan)?)?,
         ["take", plan] => slots.take(&PlanId::parse(plan)?, io::stdin().lock()).await?,
-        _ => bail!("slots has no such verb"),
+        _ => bail!("unknown slots subcommand"),
     };
     writeln!(io::stdout(), "{said}")?;
     Ok(())
@@ -171,13 +174,13 @@ async fn serve() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `[workloads]` and `[services]`. With a configuration that cannot be read the strict side: nothing is
-/// ignored, and nothing stopped or restarted.
+/// Returns the `[workloads]` and `[services]` settings. If the configuration is unreadable, returns
+/// cautious defaults under which nothing is ignored, stopped or restarted.
 fn settings() -> (Workloads, Services) {
     match config::load(ROOT.as_ref()) {
         Ok(loaded) => (loaded.settings.workloads, loaded.settings.services),
         Err(errors) => {
-            tracing::warn!("the configuration is not known, so the strict side is taken: {errors}");
+            tracing::warn!("cannot read the configuration, so no workload is ignored and no service is restarted: {errors}");
             let Settings { workloads, services, .. } = Settings::default();
             (workloads, Services { restart: Mode::List, ..services })
         }
@@ -187,7 +190,7 @@ fn settings() -> (Workloads, Services) {
 async fn transact(plan: &PlanId, way: Way) -> anyhow::Result<()> {
     match run::main(&layout(), plan, way, lock_wait()).await? {
         Outcome::Complete => Ok(()),
-        Outcome::Refused { reason } => bail!("plan {} is refused: {reason}", plan.short()),
+        Outcome::Refused { reason } => bail!("plan {} was refused: {reason}", plan.short()),
         Outcome::Failed { reason } => bail!("plan {} failed: {reason}", plan.short()),
     }
 }

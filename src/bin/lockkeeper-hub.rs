@@ -1,4 +1,5 @@
-//! The hub: serves the reboot lock over FleetLock.
+//! The `lockkeeper-hub` binary: serves the reboot lock over the FleetLock protocol, and optionally
+//! the fleet's status page.
 
 use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -23,17 +24,17 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-/// Serves the reboot lock over FleetLock, to nodes such as Zincati's and to lockkeeper's own agents.
+/// Serves the reboot lock over FleetLock, to clients such as Zincati and lockkeeper's own agents.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
     /// The configuration file.
     #[arg(long, default_value = hub::FILE)]
     config: PathBuf,
-    /// Read the configuration and the files it names, say what is wrong, and end.
+    /// Check the configuration and the files it refers to, report any problems, and exit.
     #[arg(long)]
     check_config: bool,
-    /// Send a test message on every configured way, and end.
+    /// Send a test message to every configured notification target, and exit.
     #[arg(long, conflicts_with = "check_config")]
     notify_test: bool,
 }
@@ -67,7 +68,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.check_config {
         check_files(args, &hub)?;
-        eprintln!("{} is good", args.config.display());
+        eprintln!("{} is valid", args.config.display());
         return Ok(());
     }
     warn_of_open_doors(&hub);
@@ -79,7 +80,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
     start(&hub, &store);
     if let Some(view) = &hub.view {
-        // Visitors must not use up the file descriptors that the lock needs.
+        // Limit connections to the status page, so that visitors cannot use up the file descriptors
+        // that the lock needs.
         let limits = Limits { connections: 128, ..Limits::default() };
         let page =
             Server::bind(view.listen, Viewer::new(store, hub.outbox()), viewers, limits).await;
@@ -110,7 +112,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tests the files of the installed configuration as the hub's user.
+/// Checks that the hub's user can read the files that the installed configuration refers to.
 fn check_files(args: &Args, hub: &Hub) -> anyhow::Result<()> {
     let user = Credentials::of_account(named_files::HUB.user);
     let Some(user) = user.filter(|_| args.config == *hub::FILE) else { return Ok(()) };
@@ -132,8 +134,8 @@ async fn notify_test(hub: &Hub) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the store. Some damage to an embedded one ends the program in the middle of that: then at
-/// least it is said which file that is, and what to do.
+/// Awaits the opening of the lock store. A corrupt embedded database can cause a panic there, so a
+/// temporary panic hook logs the file's path and how to recover.
 async fn explained<T>(hub: &Hub, opening: impl Future<Output = T>) -> T {
     if hub.store == Store::Etcd {
         return opening.await;
@@ -149,7 +151,7 @@ async fn explained<T>(hub: &Hub, opening: impl Future<Output = T>) -> T {
     opened
 }
 
-/// Renewed certificates and tokens are taken at a SIGHUP; the rest needs a restart.
+/// Reloads certificates and tokens on each SIGHUP. Other configuration changes need a restart.
 async fn reload(
     config: PathBuf,
     running: Hub,
@@ -160,7 +162,8 @@ async fn reload(
         let read = hub::load(&config).map_err(anyhow::Error::from);
         let secrets = |hub: Hub| {
             let lock = Secrets::load(&hub)?;
-            // The page stays on its address until a restart, and so keeps the protection that goes with it.
+            // The status page keeps its address until a restart, so it must also keep the access
+            // settings for that address.
             let view = running.view.clone();
             Ok((Secrets::of_viewers(&Hub { view, ..hub }, &lock)?, lock))
         };
@@ -168,9 +171,9 @@ async fn reload(
             Ok((viewers, secrets)) => {
                 publish_viewers.send_replace(Arc::new(viewers));
                 publish.send_replace(Arc::new(secrets));
-                info!("certificates and tokens were read again");
+                info!("reloaded certificates and tokens");
             }
-            Err(error) => error!("not reloaded, the old secrets stay in force: {error:#}"),
+            Err(error) => error!("reload failed, keeping the previous certificates and tokens: {error:#}"),
         }
     }
 }
@@ -180,7 +183,7 @@ fn warn_of_open_doors(hub: &Hub) {
         || hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
     if !guarded && !hub.listen.ip().is_loopback() {
         warn!(
-            "whoever reaches {} may take slots: there is neither a token nor a client CA",
+            "anyone who can reach {} can take lock slots: neither a token nor a client CA is configured",
             hub.listen
         );
     }
@@ -192,9 +195,9 @@ fn warn_of_open_doors(hub: &Hub) {
     }
 }
 
-/// Tells systemd, where there is one to tell.
+/// Sends a state notification to systemd, if the hub runs under it.
 fn notify(what: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[what]) {
-        tracing::debug!("systemd was not told: {error}");
+        tracing::debug!("cannot notify systemd: {error}");
     }
 }

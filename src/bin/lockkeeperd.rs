@@ -1,4 +1,5 @@
-//! The agent: asks the channel, stages, and takes this node through its update when its turn comes.
+//! The `lockkeeperd` binary, the unprivileged agent: checks for updates, stages them, and takes
+//! this node through the update cycle when it gets a lock slot.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,7 +19,7 @@ struct Args {
     /// Root of the configuration tree.
     #[arg(long, default_value = "/", hide = true)]
     config_root: PathBuf,
-    /// Say whether the configuration is good, and end.
+    /// Check the configuration and exit.
     #[arg(long)]
     check_config: bool,
     /// Where the agent keeps its state.
@@ -50,13 +51,14 @@ async fn main() -> ExitCode {
     }
 }
 
-/// What `systemctl reload` begins with: it fails by the first mistake, and the agent goes on as it is.
+/// Validates the configuration. `systemctl reload` runs this first, so that an error fails the
+/// reload and the agent keeps its current configuration.
 fn check_config(root: &Path) -> ExitCode {
     let Err(errors) = config::load(root) else { return ExitCode::SUCCESS };
     for error in &errors.0 {
         eprintln!("{error}");
     }
-    eprintln!("nothing was reloaded: the configuration that was read last stays in force");
+    eprintln!("nothing was reloaded: the previous configuration stays in effect");
     ExitCode::from(config::EXIT_CODE)
 }
 

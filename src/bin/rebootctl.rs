@@ -1,4 +1,5 @@
-//! The command line of lockkeeper.
+//! The `rebootctl` binary, lockkeeper's command-line tool. The commands are implemented in
+//! `lockkeeper_rebootctl`.
 
 use std::process::ExitCode;
 
