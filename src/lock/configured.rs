@@ -1,4 +1,4 @@
-//! The store that a configuration names.
+//! Builds the lock store that the configuration selects.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ use super::{
     local::LocalStore,
 };
 
-/// The store the strategy names; `dir` holds the local one.
+/// Creates the lock store for the configured strategy. `dir` is the directory for local state
+/// files.
 #[must_use]
 pub fn store(settings: &Settings, dir: &Path) -> SlotStore {
     match settings.strategy {
@@ -31,7 +32,8 @@ pub fn store(settings: &Settings, dir: &Path) -> SlotStore {
                 interval: server.interval,
             });
             let store = store.noting(dir);
-            // Who has a machine id has this one, too; the agent does not start without.
+            // The Zincati id is derived from the machine id, without which the agent does not
+            // start.
             SlotStore::FleetLock(match node::zincati_id() {
                 Ok(id) => store.known_elsewhere_as(id),
                 Err(_) => store,

@@ -1,23 +1,23 @@
-//! Why the lock's store did not do what it was asked.
+//! The error type shared by all lock stores.
 
 use lockkeeper_core::lock::semaphore::Refusal;
 
-/// Why a store did not do what was asked.
+/// Why a request to the lock store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The store cannot be reached, or has no quorum. The outcome of a write is unknown.
     #[error("{what}")]
     Unreachable {
-        /// Endpoint and cause, short.
+        /// The store's endpoint and a short cause.
         what: String,
     },
-    /// What answers is not a usable store (not etcd, a newer schema, access denied).
+    /// The store responds but cannot be used: it is not etcd, has a newer schema, or denies access.
     #[error("{what}")]
     Unusable {
-        /// What is wrong and what to do.
+        /// Describes the problem and how to fix it.
         what: String,
     },
-    /// The semaphore's own rules say no.
+    /// The semaphore's rules forbid the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
 }

@@ -1,8 +1,8 @@
-//! The stores of the fleet's lock: etcd, a FleetLock server, or local storage (a file for one machine, a
-//! database for the hub). [`SlotStore`] is the one interface to all of them.
+//! Storage backends for the fleet's reboot lock: etcd, a FleetLock server, or local storage (a file
+//! for one machine, a database for the hub). [`SlotStore`] is the common interface.
 //!
-//! They also keep each node's record. The rules of the semaphore are in `lockkeeper_core::lock`.
-//! Every store keeps the contract that `tests/servers/lock_contract` checks.
+//! The stores also hold each node's status record. The semaphore's rules are in
+//! `lockkeeper_core::lock`, and `tests/servers/lock_contract` checks that all stores behave alike.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,30 +37,29 @@ mod overview;
 pub mod poll;
 mod stored;
 
-/// The semaphores of a fleet in some store, one a group. Clones are the same store.
+/// A storage backend with one semaphore per lock group. Clones refer to the same store.
 #[derive(Clone, Debug)]
 pub enum SlotStore {
-    /// etcd v3.
     Etcd(etcd::EtcdStore),
-    /// A file, or an embedded database, on this machine.
+    /// A file or an embedded database on this machine.
     Local(local::LocalStore),
-    /// A FleetLock server.
     FleetLock(fleetlock::FleetLockStore),
 }
 
 impl SlotStore {
-    /// Joins the queue of every one of `groups` and waits for a slot in all of them, for as long as
-    /// it takes. First come, first served; all are taken at once, or none.
+    /// Joins the queues of all `groups` and waits, without a timeout, for a lock slot in each.
+    /// Waiters are served in order, and get all their slots atomically.
     ///
-    /// Idempotent: a claim (node and nonce) that holds the slots already has them. Trouble with
-    /// reaching the store is waited out. `seen` is told of every such failure and of every change
-    /// this waiter sees; a queue in such a view is only the ticket before its own, if any, and its
-    /// own. `claim.since` is moved on by the time waited.
+    /// Idempotent: returns at once if the claim (node id and nonce) already holds the slots.
+    /// Retries while the store is unreachable. `on_update` receives each such failure and each
+    /// change that this waiter observes; the queues in those views hold only the waiter's own
+    /// ticket and its predecessor. `claim.since` is advanced by the time spent waiting.
     ///
-    /// May be dropped at any await; [`SlotStore::leave`] must be called after that.
+    /// The future may be dropped at any await point. The caller must then call
+    /// [`SlotStore::leave_queues`].
     ///
     /// # Errors
-    /// `Refused` when another machine uses this node id, `Unusable` when waiting would not help.
+    /// `Refused` if another machine uses this node id, `Unusable` if retrying would not help.
     pub async fn acquire(
         &self,
         groups: &[String],
@@ -74,11 +73,10 @@ impl SlotStore {
         }
     }
 
-    /// Leaves the queues; answers a token if it turns out that we hold a slot in any of the groups.
-    /// After this, an acquire dropped before can no longer be admitted.
+    /// Leaves the queues of `groups`, so that a cancelled `acquire` can no longer be granted a
+    /// slot. Returns the fencing token if the node already holds a slot in any of the groups.
     ///
-    /// # Errors
-    /// When the store cannot be reached or used; then nothing is known.
+    /// After an error, the node may or may not still be queued or hold a slot.
     pub async fn leave(
         &self,
         groups: &[String],
@@ -92,10 +90,7 @@ impl SlotStore {
         }
     }
 
-    /// The token of our slots, if we hold one in every one of the groups.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns the fencing token if the node holds a lock slot in all `groups`.
     pub async fn held(
         &self,
         groups: &[String],
@@ -109,12 +104,11 @@ impl SlotStore {
         }
     }
 
-    /// Gives our slots back, all at once; nobody is admitted to a group we left for `settle` after
-    /// that. Only our own entries (node and nonce) are removed. Not holding is success, without a
-    /// write.
+    /// Releases the node's lock slots atomically. Each affected group then admits no node for the
+    /// `settle` time.
     ///
-    /// # Errors
-    /// When the store cannot be reached or used; call again.
+    /// Removes only holders that match both `node` and `nonce`, and succeeds without a write if
+    /// there are none. Safe to retry after an error.
     pub async fn release(
         &self,
         groups: &[String],
@@ -129,12 +123,12 @@ impl SlotStore {
         }
     }
 
-    /// One look for a claim that asks again and again: takes a slot of `group` if it is its turn,
-    /// joins the queue if it is not in it, and writes nothing else. A claim that does not ask again
-    /// within `ttl` leaves the queue.
+    /// Makes one non-blocking attempt to get a lock slot in `group`. Takes the slot if it is the
+    /// claim's turn; otherwise joins the queue if necessary, and writes nothing else. The claim
+    /// loses its place unless it polls again within `ttl`.
     ///
     /// # Errors
-    /// `Refused` when another machine uses this node id, or when the store cannot be reached or used.
+    /// `Refused` if another machine uses this node id.
     pub async fn poll(
         &self,
         group: &str,
@@ -144,15 +138,14 @@ impl SlotStore {
         match self {
             Self::Etcd(store) => store.poll(group, claim, ttl).await,
             Self::Local(store) => store.poll(group, claim, ttl),
-            Self::FleetLock(store) => Err(store.cannot("be polled for others")),
+            Self::FleetLock(store) => Err(store.cannot("poll on behalf of other clients")),
         }
     }
 
-    /// Ends a claim that was polled for: out of the queue, and out of the slot, as with
-    /// [`SlotStore::release`]. Whether it held one. Nothing to end is success, without a write.
+    /// Removes a polling claim from the queue and releases its lock slot, like
+    /// [`SlotStore::release`]. Returns whether the claim held a slot.
     ///
-    /// # Errors
-    /// When the store cannot be reached or used; call again.
+    /// Succeeds without a write if there is nothing to remove. Safe to retry after an error.
     pub async fn depart(
         &self,
         group: &str,
@@ -163,14 +156,11 @@ impl SlotStore {
         match self {
             Self::Etcd(store) => store.depart(group, node, nonce, settle).await,
             Self::Local(store) => store.depart(group, node, nonce, settle),
-            Self::FleetLock(store) => Err(store.cannot("be polled for others")),
+            Self::FleetLock(store) => Err(store.cannot("poll on behalf of other clients")),
         }
     }
 
-    /// The semaphores and whole queues of these groups, all of one moment.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns a consistent snapshot of the semaphores and complete queues of `groups`.
     pub async fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
         match self {
             Self::Etcd(store) => store.view(groups).await,
@@ -179,10 +169,7 @@ impl SlotStore {
         }
     }
 
-    /// Every group the store knows, sorted.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns the sorted names of all lock groups in the store.
     pub async fn groups(&self) -> Result<Vec<String>, StoreError> {
         match self {
             Self::Etcd(store) => store.groups().await,
@@ -191,11 +178,10 @@ impl SlotStore {
         }
     }
 
-    /// Makes a change and answers the group as it is then. A change that is already made is not
-    /// made again.
+    /// Applies an administrative change to `group` and returns the group's new state. Idempotent.
     ///
     /// # Errors
-    /// `Refused` when the semaphore's rules forbid it, or when the store cannot be reached or used.
+    /// `Refused` if the semaphore's rules forbid the change.
     pub async fn admin(&self, group: &str, change: &Change) -> Result<SlotsView, StoreError> {
         match self {
             Self::Etcd(store) => store.admin(group, change).await,
@@ -204,11 +190,9 @@ impl SlotStore {
         }
     }
 
-    /// Halts a group for a node that has failed, and has a slot. Where the store has no halt, the
-    /// node keeps that slot instead, until an admin resumes the group there.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used; call again.
+    /// Halts `group` on behalf of a slot holder whose update has failed. If the store does not
+    /// support halts, the node keeps its slot instead, until an administrator runs `rebootctl
+    /// resume` on that node. Safe to retry after an error.
     pub async fn halt_after_failure(&self, group: &str, change: &Change) -> Result<(), StoreError> {
         match self {
             Self::Etcd(_) | Self::Local(_) => self.admin(group, change).await.map(drop),
@@ -216,10 +200,8 @@ impl SlotStore {
         }
     }
 
-    /// What happened to a group, the oldest first; what is older than 30 days is forgotten.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns the lock history of `group`, oldest entry first. etcd keeps entries for 30 days; a
+    /// local store keeps the latest 500.
     pub async fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
         match self {
             Self::Etcd(store) => store.history(group).await,
@@ -228,12 +210,10 @@ impl SlotStore {
         }
     }
 
-    /// Tells the fleet about this node. From the first call on that succeeds, and until the last clone of
-    /// this store is dropped, the node also counts as alive. Returns the host names of the machines that
-    /// use this node id, if there are several machines.
+    /// Publishes this node's status record. After the first successful call, the node also counts
+    /// as alive until the last clone of this store is dropped.
     ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// If several machines use this node id, returns their host names.
     pub async fn publish(
         &self,
         node: &str,
@@ -246,9 +226,8 @@ impl SlotStore {
         }
     }
 
-    /// Returns when the store has lost what this node told of itself (it was set up again), or when the node has
-    /// another address: tell it again.
-    /// May be dropped while it waits.
+    /// Waits until the node's record must be published again, because the store has lost it (after
+    /// being set up from scratch) or because the node's address has changed. Cancel-safe.
     pub async fn forgotten(&self) {
         match self {
             Self::Etcd(store) => store.forgotten().await,
@@ -256,22 +235,17 @@ impl SlotStore {
         }
     }
 
-    /// The records of all nodes, by node id.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns the status records of all nodes, by node id.
     pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         match self {
             Self::Etcd(store) => store.nodes().await,
             Self::Local(store) => store.nodes(),
-            Self::FleetLock(store) => Err(store.cannot("tell of other machines")),
+            Self::FleetLock(store) => Err(store.cannot("list other machines")),
         }
     }
 
-    /// Tells a group's followers what this node has installed and is healthy with.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used, or has no place for it.
+    /// Publishes the package versions with which this canary node is healthy, for the nodes that
+    /// follow `group`. Supported only by etcd.
     pub async fn publish_verified(
         &self,
         group: &str,
@@ -284,10 +258,8 @@ impl SlotStore {
         }
     }
 
-    /// What each node of a group has verified. One that cannot be read is an error, not a node less.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used, or has no place for it.
+    /// Returns the package versions that each canary in `group` has verified. An unreadable entry
+    /// causes an error instead of being skipped. Supported only by etcd.
     pub async fn verified(&self, group: &str) -> Result<Vec<Verified>, StoreError> {
         match self {
             Self::Etcd(store) => store.verified(group).await,
@@ -295,7 +267,8 @@ impl SlotStore {
         }
     }
 
-    /// Whether a machine that has verified something for `group` was heard within the last minute.
+    /// Returns whether any canary that has verified packages for `group` has sent a heartbeat
+    /// within the last minute.
     pub async fn has_canary(&self, group: &str) -> Result<bool, StoreError> {
         match self {
             Self::Etcd(store) => store.has_canary(group).await,
@@ -303,10 +276,7 @@ impl SlotStore {
         }
     }
 
-    /// The nodes whose agent has been heard within the last minute.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Returns the nodes whose agent has sent a heartbeat within the last minute.
     pub async fn alive(&self) -> Result<BTreeSet<String>, StoreError> {
         match self {
             Self::Etcd(store) => store.alive().await,
@@ -315,11 +285,8 @@ impl SlotStore {
         }
     }
 
-    /// Who is not heard, and for how long. `None` when somebody has looked within `every` already, or the
-    /// store has no fleet.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Finds the nodes without a heartbeat, and how long each has been missing. Returns `None` if
+    /// any agent has already scanned within `interval`, or if the store has no heartbeats.
     pub async fn missed(&self, every: Duration) -> Result<Option<Missed>, StoreError> {
         match self {
             Self::Etcd(store) => store.missed(every).await,
@@ -327,11 +294,8 @@ impl SlotStore {
         }
     }
 
-    /// Takes the slots of `groups` away from a machine that was not heard since it was found missing. Whether it
-    /// was so: one that is back keeps them.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Frees a missing node's lock slots in `groups`, and returns whether it did. A node that has
+    /// reported since the scan that produced `silence` keeps its slots.
     pub async fn free(
         &self,
         groups: &[String],
@@ -345,11 +309,11 @@ impl SlotStore {
         }
     }
 
-    /// Forgets what a machine has told of itself, unless it was heard since it was found missing. The first
-    /// time, load balancers are told that it is down; whether it is forgotten now.
+    /// Deletes a missing node's record, unless the node has reported since the scan that produced
+    /// `silence`. Returns whether the record is gone.
     ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// A node that is not yet marked as down is only marked, so that load balancers notice; the
+    /// next call deletes it.
     pub async fn forget(&self, node: &str, silence: &Silence) -> Result<bool, StoreError> {
         match self {
             Self::Etcd(store) => store.forget(node, silence).await,
@@ -357,10 +321,8 @@ impl SlotStore {
         }
     }
 
-    /// The same without waiting for the next look: load balancers have a moment to hear that it is down.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Runs both steps of [`Self::forget_missing_node`], with a short pause in which load balancers
+    /// can notice that the node is down.
     pub async fn forget_at_once(&self, node: &str, silence: &Silence) -> Result<bool, StoreError> {
         match self {
             Self::Etcd(store) => store.forget_at_once(node, silence).await,
@@ -368,21 +330,19 @@ impl SlotStore {
         }
     }
 
-    /// Forgets this machine, whose agent has ended. A slot that it holds is another matter.
-    ///
-    /// # Errors
-    /// When the store cannot be reached or used.
+    /// Removes this machine's record and heartbeat after its agent has stopped. Does not release a
+    /// lock slot that the machine holds.
     pub async fn say_goodbye(&self, node: &str) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => store.say_goodbye(node).await,
             Self::Local(_) => Ok(()),
-            // A record that stays behind holds nobody up, and expires.
+            // Ignore errors: a leftover record blocks no other node, and expires.
             Self::FleetLock(store) => store.publish(node, None).await.map(drop).or(Ok(())),
         }
     }
 
-    /// Would the reboot of the machine with these addresses put the store's quorum at risk?
-    /// *Yes* gives the reasons not to reboot.
+    /// Checks whether rebooting the machine with `own_addresses` would endanger the store's quorum.
+    /// `Evidence::Yes` carries the reasons not to reboot.
     pub async fn quorum_risk(&self, own_addresses: &[IpAddr]) -> Evidence {
         match self {
             Self::Etcd(store) => store.quorum_risk(own_addresses).await,
@@ -390,11 +350,8 @@ impl SlotStore {
         }
     }
 
-    /// The members behind the store, as seen from the machine with these addresses; `None` when it
-    /// has none.
-    ///
-    /// # Errors
-    /// Why they cannot be seen.
+    /// Returns the state of the etcd cluster as seen from the machine with `own_addresses`, or
+    /// `None` if the store is not etcd.
     pub async fn cluster(&self, own_addresses: &[IpAddr]) -> Result<Option<Cluster>, QuorumError> {
         match self {
             Self::Etcd(store) => store.cluster(own_addresses).await.map(Some),
@@ -402,10 +359,7 @@ impl SlotStore {
         }
     }
 
-    /// Whether a member of the store runs on the machine with these addresses.
-    ///
-    /// # Errors
-    /// Why that cannot be determined.
+    /// Returns whether an etcd member runs on the machine with `own_addresses`.
     pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, QuorumError> {
         match self.cluster(own_addresses).await? {
             Some(cluster) => cluster.carries_member().map_err(QuorumError::PlaceUnknown),
@@ -413,11 +367,9 @@ impl SlotStore {
         }
     }
 
-    /// Before the machine with these addresses goes down: if its member leads, another one takes
-    /// over. Leadership moves by itself too when the machine is gone, only more slowly.
-    ///
-    /// # Errors
-    /// Why it was not handed over.
+    /// Moves etcd's leadership to another member if the leader runs on the machine with
+    /// `own_addresses`, which is about to go down. Otherwise etcd would elect a new leader by
+    /// itself, but more slowly.
     pub async fn step_aside(&self, own_addresses: &[IpAddr]) -> Result<Aside, QuorumError> {
         match self {
             Self::Etcd(store) => store.step_aside(own_addresses).await,
@@ -425,11 +377,8 @@ impl SlotStore {
         }
     }
 
-    /// Whether all voters are well, which a machine with these addresses that carries a member waits
-    /// for before it gives its slot back. A machine without one is not concerned.
-    ///
-    /// # Errors
-    /// What is not well, or why that cannot be determined.
+    /// Checks that all voting etcd members are healthy. A machine that hosts a member waits for
+    /// this before it releases its lock slot; for other machines the check passes.
     pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), QuorumError> {
         match self.cluster(own_addresses).await? {
             Some(cluster) => cluster.all_well().map_err(QuorumError::Unhealthy),
@@ -439,7 +388,7 @@ impl SlotStore {
 }
 
 fn no_canaries() -> StoreError {
-    let what = "canaries are known only by a lock in etcd (strategy = \"etcd-lock\")".to_owned();
+    let what = "canaries need a lock in etcd (strategy = \"etcd-lock\")".to_owned();
     StoreError::Unusable { what }
 }
 
@@ -452,7 +401,7 @@ mod tests {
         let error = parse_slots(br#"{"schema":2,"slots":[]}"#, "/k").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "/k: written by a newer lockkeeper (schema 2, known here 1): update this one"
+            "/k: written by a newer lockkeeper (schema 2, this version supports 1): upgrade lockkeeper on this machine"
         );
     }
 
@@ -461,7 +410,7 @@ mod tests {
         for bytes in [&b""[..], b"hello", b"[]", b"{}", br#"{"schema":1}"#] {
             let error = parse_slots(bytes, "/k").unwrap_err();
             assert!(matches!(error, StoreError::Unusable { .. }), "{error}");
-            assert!(error.to_string().starts_with("/k: not a value"), "{error}");
+            assert!(error.to_string().starts_with("/k: not a valid lockkeeper value"), "{error}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads a whole fleet from any store.
+//! Fleet-wide operations on any lock store: reading all machines and groups, keeping the records of
+//! the hub's clients, and marking overdue slot holders.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +22,7 @@ use tracing::warn;
 use super::{SlotStore, error::StoreError, fleetlock::wire::NONCE};
 
 impl SlotStore {
-    /// All machines and all groups.
+    /// Reads all machines and all lock groups of the fleet.
     pub async fn fleet(&self) -> Result<Fleet, StoreError> {
         let fleet = match self {
             Self::FleetLock(store) => return store.fleet().await,
@@ -40,12 +41,12 @@ impl SlotStore {
         Ok(Fleet { groups: self.locks().await?, ..fleet })
     }
 
-    /// All groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.
+    /// Reads all lock groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.
     pub async fn locks(&self) -> Result<Views, StoreError> {
         Box::pin(self.view(&self.groups().await?)).await
     }
 
-    /// What happened to one machine in a group, the oldest first.
+    /// Returns the entries in the lock history of `group` that concern `node`, oldest first.
     pub async fn history_of(&self, group: &str, node: &str) -> Result<Vec<Entry>, StoreError> {
         if let Self::Etcd(store) = self {
             return store.history_of(group, node).await;
@@ -53,7 +54,8 @@ impl SlotStore {
         Ok(self.history(group).await?.into_iter().filter(|entry| entry.node == node).collect())
     }
 
-    /// Keeps the record of a hub's client for 30 days. Returns the same as [`Self::publish`].
+    /// Stores the status record of a hub's client for 30 days. If several machines use the client's
+    /// node id, returns their host names.
     pub async fn relay(&self, mut relayed: Relayed) -> Result<Vec<String>, StoreError> {
         let previous = self.client(&relayed.node).await?.map(|previous| previous.record);
         relayed.record =
@@ -62,12 +64,12 @@ impl SlotStore {
         match self {
             Self::Etcd(store) => store.relay(&relayed).await,
             Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.keep(relayed)),
-            Self::FleetLock(store) => Err(store.cannot("keep the records of others")),
+            Self::FleetLock(store) => Err(store.cannot("store the records of other machines")),
         }?;
         Ok(names)
     }
 
-    /// The record of a hub's client. Only lockkeeper's own agents send one.
+    /// Returns the status record of a hub's client. Only lockkeeper's own agents send such records.
     pub async fn client(&self, node: &str) -> Result<Option<Relayed>, StoreError> {
         match self {
             Self::Etcd(store) => store.client(node).await,
@@ -76,17 +78,17 @@ impl SlotStore {
         }
     }
 
-    /// Forgets the record of a hub's client.
+    /// Deletes the status record of a hub's client.
     pub async fn forget_client(&self, node: &str) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => store.forget_client(node).await,
             Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.forget(node)),
-            Self::FleetLock(store) => Err(store.cannot("keep the records of others")),
+            Self::FleetLock(store) => Err(store.cannot("store the records of other machines")),
         }
     }
 
-    /// Fills in how long the FleetLock clients among the holders may take, which their protocol cannot say: the
-    /// time in their record, or else `default`.
+    /// Sets `expected_secs` for slot holders that are FleetLock clients, because that protocol
+    /// cannot transmit it. Uses the time in the client's status record, or else `default`.
     pub async fn expect_of_clients(
         &self,
         views: &mut Views,
@@ -104,7 +106,7 @@ impl SlotStore {
         Ok(())
     }
 
-    /// Marks the holders that `watch` finds overdue, in the store and in `views`.
+    /// Marks the slot holders that `watch` finds overdue, both in the store and in `views`.
     pub async fn mark_overdue(
         &self,
         views: &mut Views,
@@ -112,7 +114,7 @@ impl SlotStore {
         by: &str,
     ) -> Result<(), StoreError> {
         for (group, holder) in watch.look(views, clock::mono()) {
-            warn!(group, name = holder.name, "overdue");
+            warn!(group, name = holder.name, "a lock slot holder is overdue");
             let change = Change {
                 op: AdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
                 by: by.to_owned(),

@@ -1,22 +1,22 @@
-//! Waiting by asking again and again, for those who cannot stay on the line.
+//! Waiting for a lock slot by polling, for clients that cannot keep a connection open.
 //!
-//! A poller has a ticket like any waiter, and its place among them. It keeps the ticket by polling:
-//! who has not asked for the ticket's time to live has left the queue.
+//! A polling client has a ticket in the same queue as other waiters. Each poll renews the ticket; a
+//! client that does not poll within the ticket's TTL loses its place.
 
 use lockkeeper_core::lock::semaphore::SlotsView;
 
 use super::stored::Token;
 
-/// What one poll brought.
+/// The result of one poll for a lock slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Polled {
-    /// The claim holds a slot, now or already.
+    /// The claim has just been granted a lock slot, or already held one.
     Granted(Token),
-    /// It has a ticket, and waits.
+    /// The claim is waiting in the queue.
     Waiting {
-        /// Tickets before its own.
+        /// The number of tickets ahead of the poller's own.
         ahead: u64,
-        /// The group. Its queue is left out, except for the poller's own ticket.
+        /// The lock group's state. Its queue holds only the poller's own ticket.
         view: SlotsView,
     },
 }

@@ -1,4 +1,5 @@
-//! What all stores have in common: versions, dates and the reading of values.
+//! Helpers shared by all lock stores: fencing tokens, admission timestamps, and parsing of stored
+//! values with a schema version.
 
 use std::time::Duration;
 
@@ -6,10 +7,12 @@ use lockkeeper_core::lock::semaphore::{Holder, SCHEMA, Slots};
 
 use super::error::StoreError;
 
-/// Fencing token of an acquired slot (etcd: the revision of the transaction that admitted us).
+/// The fencing token of an acquired lock slot. In etcd, it is the revision of the transaction that
+/// granted the slot.
 pub type Token = i64;
 
-/// `slots` with the admission of `claim` dated by the time it `waited`, on the claimant's own clock.
+/// Returns `slots` with the `since` timestamp of `claim` advanced by `waited`, so that it shows the
+/// time of admission on the claimant's own clock.
 pub(super) fn dated(mut slots: Slots, claim: &Holder, waited: Duration) -> Slots {
     let waited = jiff::SignedDuration::try_from(waited).unwrap_or_default();
     let same =
@@ -20,16 +23,15 @@ pub(super) fn dated(mut slots: Slots, claim: &Holder, waited: Duration) -> Slots
     slots
 }
 
-/// The semaphore as stored at `place` (a key, a path).
-///
-/// # Errors
-/// When it is none, or a newer program's.
+/// Parses a stored semaphore, and refuses a newer schema. `location` is the key or path for error
+/// messages.
 pub fn parse_slots(bytes: &[u8], place: &str) -> Result<Slots, StoreError> {
     parse(bytes, place)
 }
 
-/// A value that says its schema, as stored at `place`. A newer one is refused and so never
-/// overwritten by a program that would lose half of it.
+/// Parses a stored JSON value that has a `schema` field. A newer schema is refused, so that this
+/// version never overwrites fields that it does not know. `location` is the key or path for error
+/// messages.
 pub(super) fn parse<T: serde::de::DeserializeOwned>(
     bytes: &[u8],
     place: &str,
@@ -39,11 +41,11 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(
         schema: u32,
     }
     let unusable = |what: String| StoreError::Unusable { what: format!("{place}: {what}") };
-    let not_ours = |cause| unusable(format!("not a value of lockkeeper's ({cause})"));
+    let not_ours = |cause| unusable(format!("not a valid lockkeeper value ({cause})"));
     let Schema { schema } = serde_json::from_slice(bytes).map_err(not_ours)?;
     if schema > SCHEMA {
         return Err(unusable(format!(
-            "written by a newer lockkeeper (schema {schema}, known here {SCHEMA}): update this one"
+            "written by a newer lockkeeper (schema {schema}, this version supports {SCHEMA}): upgrade lockkeeper on this machine"
         )));
     }
     serde_json::from_slice(bytes).map_err(not_ours)

@@ -1,7 +1,7 @@
-//! How etcd is reached: where it is, whom we trust, and who we are.
+//! Connection settings for etcd: endpoints, trusted CA and client credentials.
 //!
-//! Certificates, key and password are files, read again for every connection: a renewed file counts
-//! without a restart.
+//! The certificate, key and password files are read again for every connection, so renewing them
+//! needs no restart.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,36 +18,36 @@ use super::{
     tls::{self, TlsProblem},
 };
 
-/// Pings on a connection that has calls under way: silent peers are found within 13 s.
-/// etcd closes connections that ping more often than every 5 s.
+/// Keep-alive interval and timeout for connections with calls in flight; a dead peer is detected
+/// within 13 s. etcd closes connections that ping more often than every 5 s.
 const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
-/// A member that does not take the connection within this is skipped.
+/// An etcd member that does not accept the connection within this time is skipped.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// Whether a member that sees no leader is to refuse requests.
+/// Whether an etcd member that has no leader should refuse our requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NeedsLeader {
     Yes,
     No,
 }
 
-/// Where etcd is, and how to get in.
+/// The endpoints of etcd and the credentials for connecting to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// `http://192.0.2.10:2379` or `https://…`, one kind only.
+    /// URLs such as `http://192.0.2.10:2379`. All must use the same scheme, `http` or `https`.
     pub endpoints: Vec<String>,
-    /// For each attempt at one endpoint.
+    /// The timeout for each attempt at one endpoint.
     pub timeout: Duration,
-    /// Certificates (PEM) of the CA that signed etcd's; needed for `https`. The system's own CAs are
-    /// not asked: etcd's is a private one, and no public CA shall be able to pose as it.
+    /// PEM file with the CA that signed etcd's certificate; required for `https`. The system's CAs
+    /// are not trusted: etcd uses a private CA, and no public CA should be able to impersonate it.
     pub ca_file: Option<PathBuf>,
-    /// Our certificate (PEM, with what is between it and the CA), if etcd wants one.
+    /// PEM file with the client certificate and its intermediates, if etcd requires one.
     pub cert_file: Option<PathBuf>,
-    /// Its private key (PEM, not encrypted).
+    /// PEM file with the client certificate's unencrypted private key.
     pub key_file: Option<PathBuf>,
-    /// etcd's name for us. Without one, etcd may take the common name of our certificate for it.
+    /// The etcd user name. Without it, etcd may use the common name of the client certificate.
     pub user: Option<String>,
-    /// The password of `user`; a newline at its end does not count.
+    /// File with the password of `user`. A trailing newline is ignored.
     pub password_file: Option<PathBuf>,
 }
 
@@ -66,18 +66,18 @@ impl From<&Etcd> for Access {
 }
 
 impl Access {
-    /// Access without TLS and without a user.
+    /// Returns connection settings without TLS and without authentication.
     #[must_use]
     pub fn open(endpoints: &[String], timeout: Duration) -> Self {
         Self { endpoints: endpoints.to_vec(), timeout, ..Self::default() }
     }
 
-    /// The same without user and password.
+    /// Returns a copy of the settings without user and password.
     pub(super) fn anonymous(&self) -> Self {
         Self { user: None, password_file: None, ..self.clone() }
     }
 
-    /// The options of a connection to `url`, from the files as they are now.
+    /// Builds the options for a connection to `url`, reading the credential files again.
     pub(super) fn options(
         &self,
         url: &str,
@@ -86,9 +86,10 @@ impl Access {
         self.check()?;
         let limit = CONNECT.min(self.timeout / 2);
         let options = ConnectOptions::new()
-            // A member cut off from the others must say so rather than serve a watch that is stale.
+            // A partitioned member must return an error instead of serving a stale watch.
             .with_require_leader(leader == NeedsLeader::Yes)
-            // Before the deadline: a call that never left is not one of unknown outcome.
+            // Time out before the call's deadline, so that a request that was never sent is not
+            // mistaken for one with an unknown outcome.
             .with_connect_timeout(limit)
             .with_keep_alive(PING.0, PING.1)
             .with_keep_alive_while_idle(false);
@@ -102,7 +103,8 @@ impl Access {
                 return Err(Failure::new(Kind::NotEtcd, url, form));
             }
         };
-        // A member that advertises http beside https endpoints does not get the password in clear.
+        // Never send the password in plain text to a member that advertises an http URL although
+        // our endpoints use https.
         let in_clear = self.ca_file.is_some() && scheme(url) == Some(Scheme::Http);
         match (&self.user, &self.password_file) {
             (Some(user), Some(file)) if !in_clear => Ok(options.with_user(user, password(file)?)),
@@ -110,10 +112,8 @@ impl Access {
         }
     }
 
-    /// Whether `url` can be reached so over plain HTTP, without the client library.
-    ///
-    /// # Errors
-    /// What does not go together, and what to do.
+    /// Checks that the settings are consistent and, if `url` uses `https`, that the certificate
+    /// files are usable. Does not connect.
     pub fn goes_with(&self, url: &str) -> Result<(), AccessError> {
         self.check()?;
         if scheme(url) == Some(Scheme::Https) {
@@ -122,16 +122,13 @@ impl Access {
         Ok(())
     }
 
-    /// User and password, if there is a user.
-    ///
-    /// # Errors
-    /// When the password's file cannot be used.
+    /// Returns the user name and the password from the password file, if a user is configured.
     pub fn login(&self) -> Result<Option<(String, String)>, AccessError> {
         let both = self.user.as_ref().zip(self.password_file.as_ref());
         both.map(|(user, file)| Ok((user.clone(), password(file)?))).transpose()
     }
 
-    /// What does not go together, and what to do.
+    /// Rejects settings that contradict each other, such as a certificate without a key.
     fn check(&self) -> Result<(), AccessError> {
         let schemes: Vec<_> = self.endpoints.iter().filter_map(|url| scheme(url)).collect();
         if schemes.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -150,7 +147,7 @@ impl Access {
         Ok(())
     }
 
-    /// What is shown and asked for at `url`, from the files as they are now.
+    /// Reads the CA and client certificate files for a TLS connection to `url`.
     fn certificates(&self, url: &str) -> Result<Certificates, AccessError> {
         let Some(ca) = &self.ca_file else {
             return Err(AccessError::NoCa { url: url.to_owned() });
@@ -158,7 +155,7 @@ impl Access {
         Certificates::read(ca, self.cert_file.as_deref().zip(self.key_file.as_deref()))
     }
 
-    /// Why a connection to `url` that was made and then closed came to nothing, if TLS is the reason.
+    /// Checks whether a TLS problem explains why `url` accepted a connection and then closed it.
     pub(super) async fn diagnose(&self, url: &str) -> Option<TlsProblem> {
         match scheme(url)? {
             Scheme::Https => tls::diagnose(url, self.certificates(url).ok()?.config().ok()?).await,

@@ -1,4 +1,4 @@
-//! Mistakes in the settings and files with which etcd is reached.
+//! Errors in the settings and credential files for connecting to etcd.
 
 use std::{io, path::PathBuf};
 
@@ -6,9 +6,8 @@ use tokio_rustls::rustls::{self, pki_types::pem};
 
 /// Why no connection to etcd can be set up. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum AccessError {
-    #[error("some endpoints of etcd are http and some https: use one of them")]
+    #[error("the etcd endpoints mix http and https: use the same scheme for all of them")]
     MixedSchemes,
     #[error("a client certificate and its key go together: give both or none")]
     HalfIdentity,
@@ -26,9 +25,8 @@ pub enum AccessError {
     KeyMismatch { cert: PathBuf, key: PathBuf, cause: Box<rustls::Error> },
 }
 
-/// What is wrong with a certificate, key or password file.
+/// Why a certificate, key or password file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FileProblem {
     #[error("no such file")]
     Missing,

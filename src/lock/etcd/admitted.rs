@@ -1,4 +1,5 @@
-//! Semaphores as our last admissions left them, so that a slot can be given back in one request.
+//! Caches the semaphores as our last admission wrote them, so that releasing a slot usually takes
+//! one request instead of a read and a write.
 
 use std::{
     collections::BTreeMap,
@@ -10,19 +11,20 @@ use lockkeeper_core::lock::semaphore::Slots;
 
 use super::{halt_leases::HaltLeases, keys::Keys, value::Seen};
 
-/// The values this process wrote last when it took slots, by group, with their revisions. Only a
-/// guess: a change built on one fails when anybody has changed the group since.
+/// The semaphores that this process wrote when it last acquired slots, by group, with their
+/// revisions. Entries may be stale; a write based on a stale entry fails its revision check.
 #[derive(Debug, Default)]
 pub(super) struct Admitted(Mutex<BTreeMap<String, (Slots, i64)>>);
 
 impl Admitted {
-    /// These were written at `revision`.
+    /// Caches the semaphores that an admission wrote at `revision`.
     pub(super) fn keep(&self, groups: BTreeMap<String, Slots>, revision: i64) {
         let groups = groups.into_iter().map(|(name, slots)| (name, (slots, revision)));
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(groups);
     }
 
-    /// What `node` was admitted to, if that is the last known of all `groups`.
+    /// Removes and returns the cached semaphores of `groups`, if all of them show `node` as a
+    /// holder.
     pub(super) fn take(
         &self,
         keys: &Keys,

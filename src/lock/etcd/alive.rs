@@ -1,4 +1,4 @@
-//! The task that keeps a machine's sign of life in etcd.
+//! The background task that keeps a node's heartbeat key alive in etcd.
 
 use std::{
     net::IpAddr,
@@ -16,21 +16,22 @@ use super::{
     look::as_get,
 };
 
-/// Pause after a failure to say that we are alive.
+/// The delay before retrying a failed heartbeat.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The task that says we are alive; it ends with the last clone of the store.
+/// Owns the heartbeat task, and aborts it when the last clone of the store is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Alive {
     task: Mutex<Option<(String, JoinHandle<()>)>>,
-    /// Told when what this node has published is gone, or not true any more.
+    /// Notified when the node's published record has been lost or has an outdated address.
     pub(super) forgotten: Arc<Notify>,
-    /// The address of its own that it has published.
+    /// The automatically detected address that the node last published.
     pub(super) address: Arc<Mutex<Option<IpAddr>>>,
 }
 
 impl Alive {
-    /// Says it for `node` from now on.
+    /// Starts the heartbeat task for `node` unless it is already running. Aborts a task for any
+    /// other node id.
     pub(super) fn start(&self, node: &str, task: impl FnOnce() -> JoinHandle<()>) {
         let mut running = self.task.lock().unwrap_or_else(PoisonError::into_inner);
         if running.as_ref().is_some_and(|(of, task)| of == node && !task.is_finished()) {
@@ -51,12 +52,12 @@ impl Drop for Alive {
     }
 }
 
-/// A node that says that it is alive.
+/// The state of the task that sends a node's heartbeats.
 pub(super) struct Life {
     pub(super) pool: Pool,
-    /// The key that says so.
+    /// The leased etcd key whose presence shows that the node is alive.
     pub(super) alive: String,
-    /// What the node has published.
+    /// The etcd key of the node's status record.
     pub(super) record: String,
     pub(super) ttl: Duration,
     pub(super) forgotten: Arc<Notify>,
@@ -64,11 +65,11 @@ pub(super) struct Life {
 }
 
 impl Life {
-    /// Keeps the key under a lease, for ever.
+    /// Keeps the heartbeat key alive forever, with a new lease after each failure.
     pub(super) async fn go_on(&self) {
         loop {
             if let Err(failure) = self.live().await {
-                tracing::debug!(why = failure.what, "cannot say that this node is alive");
+                tracing::debug!(why = failure.what, "cannot send this node's heartbeat to etcd");
                 if failure.kind != Kind::LeaseGone {
                     sleep(RETRY).await;
                 }
@@ -76,8 +77,9 @@ impl Life {
         }
     }
 
-    /// Until the lease is gone or cannot be renewed. An etcd that was set up again has no lease of ours, so
-    /// whether it has the record is asked with each new one.
+    /// Writes the heartbeat key under a new lease, and renews the lease until that fails. Also
+    /// checks that the node's record still exists, because an etcd that was set up from scratch has
+    /// lost both lease and record.
     async fn live(&self) -> Result<(), Failure> {
         let lease = self.pool.grant(self.ttl).await?;
         let put = TxnOp::put(self.alive.as_str(), "", Some(PutOptions::new().with_lease(lease)));
@@ -97,7 +99,8 @@ impl Life {
     }
 }
 
-/// Whether a machine with these addresses, if they are known, has lost the one that it `told`.
+/// Returns whether the `published` address is no longer among the machine's `own` addresses. An
+/// empty list means that the addresses are unknown, and returns false.
 pub(super) fn has_moved(told: IpAddr, own: &[IpAddr]) -> bool {
     !own.is_empty() && !own.contains(&told)
 }

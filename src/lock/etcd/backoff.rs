@@ -1,16 +1,17 @@
-//! Growing, random pauses between attempts.
+//! Exponential backoff between attempts to read or write etcd.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Pauses while the store cannot be reached: doubled from the first to the last.
+/// The initial and maximum delay while etcd is unreachable.
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-/// Pauses after lost races, which the head loses only against releases and admins.
+/// The initial and maximum delay after a write conflict. The head of the queue conflicts only with
+/// releases and administrative changes.
 const CONFLICT: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
-/// A pause that doubles.
+/// A retry delay that doubles after each use, up to a maximum.
 pub(super) struct Backoff {
     next: Duration,
     range: (Duration, Duration),

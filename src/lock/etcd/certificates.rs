@@ -1,4 +1,4 @@
-//! Certificates and keys: read, looked over, and made into what TLS takes.
+//! Reads and validates the certificates and keys for etcd, and builds TLS configurations from them.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,14 +13,15 @@ use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, Wa
 
 use super::access_error::{AccessError, FileProblem};
 
-/// What a TLS connection rests on. The texts are for the client library, which takes no other form.
+/// The trusted CAs and the client certificate for a TLS connection. The PEM text is kept because
+/// `etcd_client` accepts no other form.
 pub(super) struct Certificates {
     ca: Vec<u8>,
     roots: RootCertStore,
     own: Option<Own>,
 }
 
-/// Who we are.
+/// A client certificate and its private key, both as PEM text and parsed.
 struct Own {
     cert: Vec<u8>,
     key: Vec<u8>,
@@ -29,7 +30,8 @@ struct Own {
 }
 
 impl Certificates {
-    /// Reads the CA's certificates, and our certificate with its key. Errors name the file.
+    /// Reads the CA file and, if given, the client certificate and its key. Errors name the faulty
+    /// file.
     pub(super) fn read(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, AccessError> {
         let what = "CA file";
         let text = read(what, ca)?;
@@ -48,7 +50,7 @@ impl Certificates {
         })
     }
 
-    /// For the client library.
+    /// Returns the TLS options for `etcd_client`.
     pub(super) fn options(&self) -> TlsOptions {
         let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(&self.ca));
         match &self.own {
@@ -57,7 +59,7 @@ impl Certificates {
         }
     }
 
-    /// For a connection of our own.
+    /// Returns a rustls configuration for direct connections, which diagnose TLS problems.
     pub(super) fn config(&self) -> Result<ClientConfig, Error> {
         let config = builder()?.with_root_certificates(self.roots.clone());
         match &self.own {
@@ -77,13 +79,13 @@ impl Own {
     }
 }
 
-/// The one TLS stack: rustls on ring.
+/// Starts a rustls client configuration with the aws-lc-rs crypto provider.
 pub(super) fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
     ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
 }
 
-/// The certificates in `pem`; at least one.
+/// Parses the certificates in `pem`, and fails if there are none.
 fn certificates(
     what: &'static str,
     path: &Path,
@@ -97,7 +99,7 @@ fn certificates(
     Ok(found)
 }
 
-/// The content of a file that is `what` to us.
+/// Reads a credential file. `role` describes the file in errors, for example "CA file".
 pub(super) fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, AccessError> {
     fs::read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => of(what, path, FileProblem::Missing),
@@ -106,7 +108,6 @@ pub(super) fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, AccessErr
     })
 }
 
-/// A problem with a file.
 pub(super) fn of(role: &'static str, path: &Path, problem: FileProblem) -> AccessError {
     AccessError::File { role, path: path.into(), problem }
 }

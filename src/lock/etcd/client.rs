@@ -1,7 +1,7 @@
-//! The client library, made dependable: a deadline for every call, and another member when one fails.
+//! Wraps `etcd_client` with a deadline for every call and failover to other endpoints.
 //!
-//! The library itself balances over all endpoints without failing over, connects lazily and never
-//! gives up waiting. So each endpoint has a client of its own here, made when first needed.
+//! The library balances over all endpoints without failing over, connects lazily and never times
+//! out. This module therefore keeps one client per endpoint, created on first use.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,12 +17,12 @@ use tokio::time::{Instant, timeout_at};
 use super::access::{Access, NeedsLeader};
 use super::failure::{Failure, Kind, is_broken, is_without_users};
 
-/// What a call does, and so what may be done when its outcome is unknown.
+/// Whether an etcd call may be repeated at another endpoint when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call {
-    /// Changes nothing: ask the next member.
+    /// The call is safe to repeat at the next endpoint.
     Read,
-    /// May have happened: the caller must read back first.
+    /// The call may have taken effect, so the caller must read the state before retrying.
     Write,
 }
 
@@ -36,12 +36,12 @@ impl Call {
     }
 }
 
-/// Clients of every endpoint. Clones share them.
+/// One etcd client per configured endpoint. Clones share the clients.
 #[derive(Clone)]
 pub(super) struct Pool {
     access: Arc<Access>,
     members: Arc<[Member]>,
-    /// The endpoint that answered last.
+    /// The index of the endpoint to try first, normally the last one that responded.
     preferred: Arc<AtomicUsize>,
 }
 
@@ -54,7 +54,7 @@ struct Member {
 impl std::fmt::Debug for Pool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let urls: Vec<_> = self.members.iter().map(|m| &m.url).collect();
-        f.debug_struct("Pool").field("urls", &urls).finish_non_exhaustive()
+        f.debug_struct("EndpointPool").field("urls", &urls).finish_non_exhaustive()
     }
 }
 
@@ -87,8 +87,8 @@ impl Pool {
         .await
     }
 
-    /// All keys that begin with `prefix`, of one moment and in their order, with their values unless `how`
-    /// leaves those out. Read in pages of so many, since no answer may be longer than 4 MiB.
+    /// Returns a consistent snapshot of all keys that start with `prefix`, in key order. Reads
+    /// `page_size` keys per request, because a response is limited to 4 MiB.
     pub(super) async fn all(
         &self,
         prefix: &str,
@@ -100,7 +100,7 @@ impl Pool {
         Ok(found)
     }
 
-    /// The same without keeping more than a page in memory.
+    /// Calls `visit` for each key that starts with `prefix`, keeping only one page in memory.
     pub(super) async fn each(
         &self,
         prefix: &str,
@@ -129,7 +129,8 @@ impl Pool {
         }
     }
 
-    /// A new lease. One whose reply is lost expires by itself, so this may be asked anywhere.
+    /// Grants a new lease. Safe to repeat at another endpoint, because a lease whose response is
+    /// lost simply expires.
     pub(super) async fn grant(&self, ttl: Duration) -> Result<i64, Failure> {
         let secs = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX).max(1);
         let granted =
@@ -137,8 +138,8 @@ impl Pool {
         Ok(granted.await?.id())
     }
 
-    /// Ends a lease, and with it what hangs on it; what is put under it later fails. May be done
-    /// twice, so this may be asked anywhere.
+    /// Revokes a lease, which deletes its keys and makes later writes under it fail. Idempotent, so
+    /// it is safe to repeat at another endpoint.
     pub(super) async fn revoke(&self, lease: i64) -> Result<(), Failure> {
         let revoked = self.call(Call::Read, |mut client| async move {
             client.lease_revoke(lease).await.map(|_| ())
@@ -149,8 +150,8 @@ impl Pool {
         }
     }
 
-    /// Renews a lease once. A stream for each renewal costs little at this rate, and unlike a
-    /// standing one it needs no watching over.
+    /// Renews a lease once. Opening a stream per renewal is cheap at this rate, and avoids having
+    /// to supervise a long-lived stream.
     pub(super) async fn keep_alive(&self, lease: i64) -> Result<(), Failure> {
         self.call(Call::Read, |mut client| async move {
             client.lease_keep_alive(lease).await.map(|_| ())
@@ -162,19 +163,19 @@ impl Pool {
         self.call(Call::Read, |mut client| async move { client.member_list().await }).await
     }
 
-    /// For each attempt at one endpoint.
+    /// Returns the timeout for each attempt at one endpoint.
     pub(super) fn timeout(&self) -> Duration {
         self.access.timeout
     }
 
-    /// The endpoints, in the order they are configured in.
+    /// Returns the endpoint URLs in their configured order.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|member| member.url.as_str())
     }
 
-    /// Calls `op` at the one member behind `url`, which need not be one of our endpoints, whether it
-    /// sees a leader or not. The connection is made for this call. A user's name is given only where
-    /// it is asked for: giving it takes a quorum, which may be what is missing.
+    /// Calls `op` over a new connection to the etcd member at `url`, which need not be a configured
+    /// endpoint or have a leader. Logs in only if the anonymous call is refused, because a login
+    /// needs a quorum, which may be missing.
     pub(super) async fn at<T, F, Fut>(
         &self,
         url: &str,
@@ -195,7 +196,7 @@ impl Pool {
         }
     }
 
-    /// The same without ever naming a user.
+    /// Calls `op` on the etcd member at `url` without logging in.
     pub(super) async fn unnamed<T, F, Fut>(
         &self,
         url: &str,
@@ -211,7 +212,7 @@ impl Pool {
         Box::pin(Member::new(url, leader).attempt(&access, Call::Read, &op)).await
     }
 
-    /// The same as our user, if we have one.
+    /// Calls `op` on the etcd member at `url`, logged in as the configured user if there is one.
     pub(super) async fn named<T, F, Fut>(
         &self,
         url: &str,
@@ -226,12 +227,13 @@ impl Pool {
         Box::pin(Member::new(url, NeedsLeader::No).attempt(&access, Call::Read, &op)).await
     }
 
-    /// Whether we have a name to give, beyond that in a certificate.
+    /// Returns whether an etcd user is configured explicitly, rather than through a certificate.
     pub(super) fn has_user(&self) -> bool {
         self.access.user.is_some()
     }
 
-    /// Calls `op` at the preferred endpoint, then at the others as far as `call` allows.
+    /// Calls `op` at the preferred endpoint, and fails over to the others if that is safe for this
+    /// kind of call.
     pub(super) async fn call<T, F, Fut>(&self, call: Call, op: F) -> Result<T, Failure>
     where
         F: Fn(Client) -> Fut,
@@ -261,13 +263,14 @@ impl Pool {
         Err(Failure::all(&failures))
     }
 
-    /// Asks another endpoint first from now on: the one that answered last has fallen silent.
+    /// Makes the next endpoint the preferred one, because the current one has stopped responding.
     pub(super) fn pass_over(&self) {
         let next = self.preferred.load(Ordering::Relaxed) + 1;
         self.preferred.store(next % self.members.len().max(1), Ordering::Relaxed);
     }
 
-    /// Ends a call at the endpoint `index`; one that left us in doubt is not asked first next time.
+    /// Builds the error for a call that cannot fail over from endpoint `index`. After an unknown
+    /// outcome, the next call starts at the following endpoint.
     fn give_up(&self, index: usize, kind: Kind, failures: &[Failure]) -> Failure {
         let next = if kind == Kind::Unknown { index + 1 } else { index };
         self.preferred.store(next % self.members.len(), Ordering::Relaxed);
@@ -280,8 +283,8 @@ impl Member {
         Self { url: url.to_owned(), leader, client: Mutex::new(None) }
     }
 
-    /// One call, on the connection there is or on a new one. Where the connection is what is wrong
-    /// (a token that expired, a certificate that was renewed), the call is made again on another.
+    /// Makes one call to this endpoint, reusing the cached connection if there is one. Retries on a
+    /// new connection if the cached one is at fault (an expired auth token, a renewed certificate).
     async fn attempt<T, F, Fut>(&self, access: &Access, call: Call, op: &F) -> Result<T, Failure>
     where
         F: Fn(Client) -> Fut,
@@ -291,7 +294,7 @@ impl Member {
         if let Some(client) = self.kept() {
             match self.ask(access, until, op(client)).await {
                 Err(failure) if failure.kind.is_of_connection() => {
-                    tracing::debug!(why = failure.what, "connecting again");
+                    tracing::debug!(why = failure.what, "reconnecting to etcd");
                 }
                 outcome => return outcome,
             }
@@ -327,15 +330,15 @@ impl Member {
                 Err(failure)
             }
             Err(_late) => {
-                // The connection may lead nowhere: make another next time.
+                // The connection may be dead, so reconnect for the next call.
                 self.keep(None);
                 Err(Failure::late(&self.url, access.timeout))
             }
         }
     }
 
-    /// A new client of this endpoint; with a user, it is known to etcd by then. Whatever fails here,
-    /// the call has not been sent.
+    /// Creates and caches a client for this endpoint, and logs in if a user is configured. Any
+    /// failure here means that the actual request was not sent.
     async fn connect(&self, access: &Access, until: Instant) -> Result<Client, Failure> {
         let client = match timeout_at(until, connect(&self.url, self.leader, access)).await {
             Ok(client) => client?,
@@ -357,7 +360,8 @@ impl Member {
     }
 }
 
-/// The first key that is behind all that begin with `prefix`, which ends with a letter of ours.
+/// Returns the exclusive end of the key range that starts with `prefix`. Our prefixes end in an
+/// ASCII character, so the increment cannot overflow.
 fn after(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -366,15 +370,16 @@ fn after(prefix: &str) -> Vec<u8> {
     end
 }
 
-/// A client of one endpoint. Without a user it does not connect yet.
+/// Creates a client for one endpoint. The client connects lazily unless it has to log in.
 async fn connect(url: &str, leader: NeedsLeader, access: &Access) -> Result<Client, Failure> {
     let refused = match Client::connect([url], Some(access.options(url, leader)?)).await {
         Ok(client) => return Ok(client),
         Err(error) => error,
     };
     if is_without_users(&refused) {
-        // Users are often made before they are asked for; then etcd says so, and we name ours.
-        tracing::debug!(url, "etcd has no users: going on without ours");
+        // Users are often created before authentication is enabled. Once it is, etcd rejects the
+        // anonymous connection and we reconnect with credentials.
+        tracing::debug!(url, "etcd has authentication disabled: continuing without logging in");
         return Box::pin(connect(url, leader, &access.anonymous())).await;
     }
     let failure = Failure::of(url, &refused);

@@ -1,4 +1,5 @@
-//! The end of a claim that polled.
+//! Ends a polling claim in etcd: removes its ticket, releases its slot, and invalidates any
+//! admission that is still in flight.
 
 use std::{sync::PoisonError, time::Duration};
 
@@ -21,8 +22,8 @@ use super::{
 use crate::error::StoreError;
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::depart`]. First the ticket, so that no poll under way
-    /// can use it once the slot is given back.
+    /// Removes a polling claim's ticket and then releases its slot. In this order, a concurrent
+    /// poll cannot use the ticket to take the slot again.
     pub(crate) async fn depart(
         &self,
         group: &str,
@@ -46,11 +47,11 @@ impl EtcdStore {
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable { what: format!("{group} never rests") })
+        Err(StoreError::Unreachable { what: format!("cannot update the lock of {group}: too many conflicting writes") })
     }
 
-    /// The semaphore in which this claim holds a slot, if it does. Its ticket, if it has one, is
-    /// taken out.
+    /// Removes the claim's ticket, if any, and returns the group's semaphore if the claim holds a
+    /// slot in it.
     async fn holding(
         &self,
         group: &str,
@@ -80,12 +81,13 @@ impl EtcdStore {
                 also: Vec::new(),
             }));
         }
-        Err(StoreError::Unreachable { what: format!("the ticket of {node} never rests") })
+        Err(StoreError::Unreachable { what: format!("cannot remove the queue ticket of {node}: too many conflicting writes") })
     }
 }
 
 impl EtcdStore {
-    /// Notes that an admission of `node` may still land, until [`Self::clear_doubt`].
+    /// Records that an admission of `node` may still commit, until
+    /// [`Self::clear_unconfirmed_admission`] is called.
     pub(super) fn doubt(&self, group: &str, node: &str) {
         let mut in_doubt = self.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
         in_doubt.insert((group.to_owned(), node.to_owned()));
@@ -96,8 +98,8 @@ impl EtcdStore {
         in_doubt.remove(&(group.to_owned(), node.to_owned()));
     }
 
-    /// Voids an admission in doubt that has not landed yet: the semaphore is put again as it is, and
-    /// so is no longer at the revision that the admission is guarded by.
+    /// Prevents an unconfirmed admission from committing later. Rewriting the semaphore unchanged
+    /// bumps its revision, so the admission's guard fails.
     pub(super) async fn fence(&self, group: &str, node: &str) -> Result<(), StoreError> {
         let poller = (group.to_owned(), node.to_owned());
         if !self.in_doubt.lock().unwrap_or_else(PoisonError::into_inner).contains(&poller) {
@@ -107,7 +109,7 @@ impl EtcdStore {
         let (slots, revision) = semaphore(&key, &self.pool.get(&key, GetOptions::new()).await?)?;
         let unchanged = Compare::mod_revision(key.as_str(), CompareOp::Equal, revision);
         let put = TxnOp::put(key, encode(&slots)?, None);
-        // If it has changed meanwhile, that does as well.
+        // A conflict is fine too: it means that the revision has already changed.
         self.pool.txn(Call::Write, Txn::new().when([unchanged]).and_then([put])).await?;
         self.clear_doubt(group, node);
         Ok(())

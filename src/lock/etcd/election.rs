@@ -1,4 +1,5 @@
-//! Elects the one agent or hub that sends a fleet's messages. The others wait on a watch, which costs no requests.
+//! Elects the one agent or hub that sends the fleet's notifications. The other candidates wait on a
+//! watch, which costs no requests.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,17 +17,18 @@ use super::{
 };
 use crate::error::StoreError;
 
-/// A sender that is silent for this long is replaced.
+/// A notification sender that does not renew its lease for this long is replaced.
 const LEASE: Duration = Duration::from_secs(25);
-/// In case a watch has died unnoticed.
+/// Candidates check the election again after this long, in case their watch has died unnoticed.
 const LOOK_AGAIN: Duration = Duration::from_secs(6 * 3600);
 
-/// Proof of having been elected.
+/// The lease of the elected notification sender, which proves that it won the election.
 #[derive(Clone, Copy, Debug)]
 pub struct Term(i64);
 
 impl EtcdStore {
-    /// Returns once the caller, called `name`, is the sender. May be dropped while it waits.
+    /// Waits until the caller, identified by `name`, is elected as the notification sender.
+    /// Cancel-safe.
     pub async fn elect(&self, name: &str) -> Result<Term, StoreError> {
         let key = self.keys.sender();
         let ranges = BTreeSet::from([Range { from: key.clone(), last: key.clone() }]);
@@ -51,13 +53,13 @@ impl EtcdStore {
         }
     }
 
-    /// Whether anybody sends messages.
+    /// Returns whether any agent or hub is currently the notification sender.
     pub async fn has_sender(&self) -> Result<bool, StoreError> {
         Ok(self.pool.get(&self.keys.sender(), GetOptions::new().with_count_only()).await?.count()
             > 0)
     }
 
-    /// Extends a term; false if it is over.
+    /// Renews the sender's lease. Returns false if its term has ended.
     pub async fn extend(&self, term: Term) -> Result<bool, StoreError> {
         match self.pool.keep_alive(term.0).await {
             Ok(()) => Ok(self.pool.txn(Call::Read, self.during(term)).await?.succeeded()),
@@ -66,12 +68,12 @@ impl EtcdStore {
         }
     }
 
-    /// The fleet's outbox.
+    /// Reads the fleet's outbox of notifications.
     pub async fn outbox(&self) -> Result<Outbox, StoreError> {
         Ok(self.value(&self.keys.outbox()).await?.unwrap_or_default())
     }
 
-    /// Replaces the outbox, unless the term is over.
+    /// Replaces the notification outbox, unless the sender's term has ended.
     pub async fn keep_outbox(&self, term: Term, outbox: &Outbox) -> Result<(), StoreError> {
         let put = TxnOp::put(self.keys.outbox(), encode(outbox)?, None);
         self.pool.txn(Call::Write, self.during(term).and_then([put])).await?;

@@ -1,4 +1,5 @@
-//! What a failed call means: may it have happened, and is there any point in asking elsewhere?
+//! Classifies failed etcd calls: whether the request may have taken effect, and whether another
+//! endpoint is worth trying.
 
 use std::{
     error::Error as StdError,
@@ -8,47 +9,48 @@ use std::{
 };
 
 use etcd_client::Error;
+use lockkeeper_core::text::{self, Precision};
 use tonic::{Code, Status};
 
 use super::{access_error::AccessError, tls};
 use crate::error::StoreError;
 
-/// A failed call to one endpoint, or to all of them.
+/// A failed etcd call, to one endpoint or to all of them.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) kind: Kind,
-    /// Endpoint and cause, short.
+    /// The etcd endpoint and a short cause.
     pub(super) what: String,
-    /// The peer took the connection, and closed it without an answer.
+    /// The peer accepted the connection and closed it without a response.
     pub(super) closed: bool,
-    /// These are etcd's own words: a member is there, and answers.
+    /// The error came from etcd itself, so a member is running and responding.
     pub(super) answered: bool,
 }
 
-/// What a failure lets us conclude.
+/// The class of a failed etcd call, which determines whether and where to retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Nothing was done: not connected, or turned away before it was proposed.
+    /// The request had no effect: the connection failed, or etcd rejected it before proposing it.
     NotSent,
-    /// A write may or may not have happened, or may happen yet.
+    /// A write may have been committed, or may still commit later.
     Unknown,
-    /// Something answers there, but it is not etcd v3; or the URL cannot be one.
+    /// The server is not etcd v3, or the endpoint URL is invalid.
     NotEtcd,
-    /// Nothing was asked: a file or a setting of ours is wrong.
+    /// No request was sent, because a local setting or credential file is wrong.
     Ours,
-    /// etcd refuses us: access, or a request it does not understand. Asking another member is vain.
+    /// etcd refuses access or does not understand the request. Other members would do the same.
     Denied,
-    /// The TLS handshake failed: their certificate or ours is not accepted.
+    /// The TLS handshake failed, because the server or client certificate was not accepted.
     Untrusted,
-    /// etcd does not know us, or not well enough, on this connection: tokens expire, die with a
-    /// member, and are of no use before users are asked for.
+    /// The connection is not authenticated or not authorized. Auth tokens expire, are lost with a
+    /// member, and are of no use before authentication is enabled.
     Stranger,
-    /// The lease named in the request is gone.
+    /// The lease in the request has expired or was revoked.
     LeaseGone,
 }
 
 impl Kind {
-    /// May another connection, made from the files as they are now, fare better?
+    /// Returns whether a new connection, with freshly read credentials, might succeed.
     pub(super) fn is_of_connection(self) -> bool {
         matches!(self, Self::Untrusted | Self::Stranger)
     }
@@ -59,32 +61,33 @@ impl Failure {
         Self { kind, what: format!("{url}: {cause}"), closed: false, answered: false }
     }
 
-    /// Whether etcd gave this answer.
+    /// Returns whether the error came from etcd itself and contains `text`.
     pub(super) fn says(&self, words: &str) -> bool {
         self.answered && self.what.contains(words)
     }
 
-    /// Nobody is there, as far as can be told from here. Whoever answers, in whatever way, is there; and a
-    /// name that is not known here says nothing of who has it.
+    /// Returns whether the endpoint appears to be down. Any response shows that it is up, and a
+    /// failed DNS lookup proves nothing either way.
     pub(super) fn is_silence(&self) -> bool {
         matches!(self.kind, Kind::NotSent | Kind::Unknown)
             && !self.answered
             && !self.what.contains("failed to lookup address")
     }
 
-    /// No answer within the deadline.
+    /// Creates the failure for a call that got no response before its deadline.
     pub(super) fn late(url: &str, deadline: Duration) -> Self {
-        Self::new(Kind::Unknown, url, &format!("no answer within {deadline:?}"))
+        let deadline = text::duration(deadline, Precision::Exact);
+        Self::new(Kind::Unknown, url, &format!("no answer within {deadline}"))
     }
 
-    /// The client's error, sorted.
+    /// Classifies an error from `etcd_client`.
     pub(super) fn of(url: &str, error: &Error) -> Self {
         let (kind, cause) = match error {
             Error::GRpcStatus(status) => of_status(status),
             Error::InvalidArgs(what) => (Kind::NotEtcd, what.clone()),
             Error::InvalidUri(what) => (Kind::NotEtcd, format!("not a URL ({what})")),
             Error::LeaseKeepAliveError(what) => (Kind::LeaseGone, what.clone()),
-            // Before 3.5 an unknown token is told so, too.
+            // etcd before 3.5 also reports an invalid auth token as a watch error.
             Error::WatchError(what) if is_stranger(what) => (Kind::Stranger, what.clone()),
             other => (Kind::Unknown, root_cause(other)),
         };
@@ -93,7 +96,7 @@ impl Failure {
         Self { closed: is_hang_up(error), answered, ..Self::new(kind, url, &cause) }
     }
 
-    /// One failure out of those of every endpoint asked.
+    /// Combines the failures of all endpoints that were tried into one.
     pub(super) fn all(failures: &[Self]) -> Self {
         let unusable = |f: &Self| matches!(f.kind, Kind::NotEtcd | Kind::Untrusted);
         let kind = if failures.iter().all(unusable) {
@@ -153,27 +156,28 @@ fn of_status(status: &Status) -> (Kind, String) {
     (kind, with_advice(said))
 }
 
-/// The user is known, and may not do this.
+/// etcd's error text for an authenticated user who lacks a permission.
 pub(super) const DENIED: &str = "permission denied";
-/// A member that is cut off says so to whoever asks for one that is not, before it asks for a user.
+/// etcd's error text when a partitioned member gets a request that requires a leader. This check
+/// comes before authentication.
 pub(super) const NO_LEADER: &str = "no leader";
-/// A learner answers so to most questions.
+/// etcd's error text for most requests to a learner (a non-voting member).
 pub(super) const LEARNER: &str = "not supported for learner";
 
-/// Answers of etcd to a call with a token that it does not know, or that is of another time, or with
-/// none, or from a user without the role.
+/// Returns whether etcd's error means an invalid, outdated or missing auth token, or a user without
+/// the required role.
 fn is_stranger(said: &str) -> bool {
     ["invalid auth token", "revision of auth store is old", "user name is empty", DENIED]
         .iter()
         .any(|words| said.contains(words))
 }
 
-/// Whether what answered has no users at all.
+/// Returns whether etcd refused a login because authentication is not enabled.
 pub(super) fn is_without_users(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().ends_with("authentication is not enabled"))
 }
 
-/// Whether the peer took the connection and closed it again.
+/// Returns whether the peer accepted the connection and then closed it.
 fn is_hang_up(error: &Error) -> bool {
     let Error::GRpcStatus(status) = error else { return false };
     let never_there = |error: &(dyn StdError + 'static)| {
@@ -191,7 +195,7 @@ fn is_hang_up(error: &Error) -> bool {
     status.source().is_some_and(|error| !chain(error).any(never_there))
 }
 
-/// Whether the connection itself is broken, or was never made.
+/// Returns whether the connection broke or was never established.
 pub(super) fn is_broken(error: &Error) -> bool {
     match error {
         Error::GRpcStatus(status) => status.source().is_some(),
@@ -200,7 +204,7 @@ pub(super) fn is_broken(error: &Error) -> bool {
     }
 }
 
-/// etcd's words, and what to do where they alone would puzzle.
+/// Appends a hint to those etcd error messages that are unclear by themselves.
 fn with_advice(said: &str) -> String {
     let advice = match said {
         DENIED => "this user lacks a role for lockkeeper's keys",
@@ -215,7 +219,8 @@ fn with_advice(said: &str) -> String {
     format!("{said} ({advice})")
 }
 
-/// Answers etcd gives before it proposes anything (etcd's `rpctypes/error.go`, 3.3 to 3.5).
+/// Returns whether etcd rejected the request before proposing it to Raft (see etcd's
+/// `rpctypes/error.go`, 3.3 to 3.5).
 fn turned_away(said: &str) -> bool {
     [NO_LEADER, "not capable", "too many requests", "mvcc: database space exceeded"].contains(&said)
         || said.contains(LEARNER)
@@ -235,26 +240,27 @@ fn of_transport(status: &Status, error: &(dyn StdError + 'static)) -> (Kind, Str
         }
         return (Kind::NotSent, cause);
     }
-    // Our side found that the peer does not speak HTTP/2 (a peer that merely hangs up, or says
-    // good-bye in HTTP/2, words it otherwise).
+    // Our HTTP/2 layer found that the peer does not speak HTTP/2. A peer that just disconnects, or
+    // closes the HTTP/2 session cleanly, produces a different message.
     if status.code() == Code::Internal && cause.contains("connection error detected") {
         return (Kind::NotEtcd, not_etcd(&cause));
     }
     (Kind::Unknown, cause)
 }
 
-/// Whether a peer that took the connection ended it in the TLS handshake. A plain etcd does so, and
-/// one that is going down. What of ours it had not read by then makes a reset of it.
+/// Returns whether the peer closed the connection during the TLS handshake, as an etcd without TLS
+/// or one that is shutting down does. If the peer had unread data, the close arrives as a reset.
 fn is_cut_handshake(error: &(dyn StdError + 'static)) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     matches!(kind, Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset))
 }
 
 fn not_etcd(cause: &str) -> String {
-    format!("what answers is not etcd ({cause})")
+    format!("the server is not etcd ({cause})")
 }
 
-/// The innermost error, which names the cause ("connection refused") and not the layers above it.
+/// Returns the text of the innermost error, such as "connection refused", without the layers that
+/// wrap it.
 fn root_cause(error: &(dyn StdError + 'static)) -> String {
     let Some(root) = chain(error).last() else { return String::new() };
     let text = root.to_string();

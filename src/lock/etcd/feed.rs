@@ -1,4 +1,5 @@
-//! Any keys of etcd, as they are now, and again when they have changed.
+//! Reads arbitrary etcd keys and waits for them to change. `rebootctl balancer` renders its
+//! templates from these keys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,36 +19,32 @@ use super::{
 };
 use crate::error::StoreError;
 
-/// Keys are read again after this long, whatever the watch says.
+/// The keys are read again after this long, even if the watch reports no change.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// Keys with their values, of one moment.
+/// A consistent snapshot of etcd keys and their values.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// The etcd that has them.
+    /// The id and revision of the etcd cluster from which the keys were read.
     pub store: Store,
-    /// The keys.
     pub keys: BTreeMap<String, String>,
 }
 
-/// A view of some keys that is kept fresh.
+/// Reads a set of etcd keys and watches them for changes.
 pub struct Feed {
     pool: Pool,
     watch: Option<Watch>,
 }
 
 impl Feed {
-    /// One that is reached by `access`. Does not connect yet.
+    /// Creates a feed of etcd keys. Does not connect yet.
     #[must_use]
     pub fn new(access: &Access) -> Self {
         Self { pool: Pool::new(access), watch: None }
     }
 
-    /// Each of the keys `tops` with all that is below it, of one moment. What changes after that moment
-    /// ends [`Feed::changed`].
-    ///
-    /// # Errors
-    /// When etcd cannot be reached or used.
+    /// Returns a consistent snapshot of the keys in `roots` and all keys below them. Any later
+    /// change wakes [`KeyFeed::changed`].
     pub async fn read(&mut self, tops: &BTreeSet<String>) -> Result<Found, StoreError> {
         let ranges = tops.iter().map(|top| around(top)).collect();
         if !self.watch.as_ref().is_some_and(|watch| watch.is_on(&ranges)) {
@@ -62,7 +59,7 @@ impl Feed {
         let answer = self.pool.txn(Call::Read, Txn::new().and_then(reads)).await?;
         let answers = answer.op_responses();
         if answers.len() != wanted {
-            let what = "etcd's answer is not complete".to_owned();
+            let what = "etcd sent an incomplete response".to_owned();
             return Err(StoreError::Unreachable { what });
         }
         let found = answers.iter().filter_map(as_get).flat_map(GetResponse::kvs);
@@ -76,13 +73,13 @@ impl Feed {
         })
     }
 
-    /// Returns when something may have changed since the last read. May be dropped while it waits.
+    /// Waits until the keys may have changed since the last read. Cancel-safe.
     pub async fn changed(&mut self) {
         let Some(watch) = &mut self.watch else { return sleep(LOOK_AGAIN).await };
         match timeout(LOOK_AGAIN, watch.next()).await {
             Ok(News::Changes(_)) | Err(_) => {}
             Ok(News::Lost(why)) => {
-                tracing::debug!(why, "watching again");
+                tracing::debug!(why, "the etcd watch was lost: reopening it");
                 self.watch = None;
                 self.pool.pass_over();
             }
@@ -90,8 +87,9 @@ impl Feed {
     }
 }
 
-/// A range that holds a key and all below it; and a few more, which do not matter to a watch.
+/// Returns a range that covers `root` and all keys below it. The range includes a few unrelated
+/// keys, which is harmless for a watch.
 fn around(top: &str) -> Range {
-    // '0' follows on '/'.
+    // '0' is the byte after '/'.
     Range { from: top.to_owned(), last: format!("{top}0") }
 }

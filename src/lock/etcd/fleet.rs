@@ -1,4 +1,5 @@
-//! What nodes tell the fleet about themselves.
+//! Publishes and reads per-node data in etcd: status records, heartbeats, and the package versions
+//! that canaries have verified.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +18,10 @@ use super::{
 };
 use crate::{error::StoreError, stored::parse};
 
-/// What canaries have verified is read so many at once: each is a list of all that is installed.
+/// Canary entries per range request. Each entry lists all installed packages, so the page is small.
 const PAGE_OF_PACKAGES: i64 = 16;
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::publish`].
     pub(crate) async fn publish(
         &self,
         node: &str,
@@ -67,12 +67,10 @@ impl EtcdStore {
         Ok(names)
     }
 
-    /// See [`crate::SlotStore::forgotten`].
     pub(crate) async fn forgotten(&self) {
         self.alive.forgotten.notified().await;
     }
 
-    /// See [`crate::SlotStore::publish_verified`].
     pub(crate) async fn publish_verified(
         &self,
         group: &str,
@@ -84,8 +82,9 @@ impl EtcdStore {
         self.put_newest(&key, GetOptions::new().with_keys_only(), |_| Ok(vec![put.clone()])).await
     }
 
-    /// Makes `puts`, of which `key` is one. One made earlier, which is still on its way, does not land
-    /// on them. `puts` gets the previous value of `key`, as read with `options`.
+    /// Commits the writes that `puts` builds, which include one to `key`. The transaction is
+    /// guarded by the revision of `key`, so that a delayed earlier write cannot overwrite it.
+    /// `puts` receives the previous value of `key`, as read with `options`.
     async fn put_newest(
         &self,
         key: &str,
@@ -102,17 +101,15 @@ impl EtcdStore {
                 return Ok(());
             }
         }
-        Err(StoreError::Unreachable { what: format!("{key} never rests") })
+        Err(StoreError::Unreachable { what: format!("cannot write {key}: too many conflicting writes") })
     }
 
-    /// See [`crate::SlotStore::verified`].
     pub(crate) async fn verified(&self, group: &str) -> Result<Vec<Verified>, StoreError> {
         let prefix = self.keys.all_verified(group);
         let found = self.pool.all(&prefix, PAGE_OF_PACKAGES, GetOptions::new()).await?;
         found.iter().map(|kv| parse(kv.value(), &String::from_utf8_lossy(kv.key()))).collect()
     }
 
-    /// See [`crate::SlotStore::has_canary`].
     pub(crate) async fn has_canary(&self, group: &str) -> Result<bool, StoreError> {
         let prefix = self.keys.all_verified(group);
         for canary in self.pool.all(&prefix, PAGE, GetOptions::new().with_keys_only()).await? {
@@ -125,7 +122,6 @@ impl EtcdStore {
         Ok(false)
     }
 
-    /// See [`crate::SlotStore::nodes`].
     pub(crate) async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         let prefix = self.keys.nodes();
         let found = self.pool.all(&prefix, PAGE_OF_RECORDS, GetOptions::new()).await?;
@@ -135,7 +131,7 @@ impl EtcdStore {
             match serde_json::from_slice(kv.value()) {
                 Ok(record) => Some((node, record)),
                 Err(error) => {
-                    tracing::warn!(%key, %error, "a node's record is in a form not known here");
+                    tracing::warn!(%key, %error, "skipping a node record that cannot be parsed");
                     None
                 }
             }
@@ -143,7 +139,6 @@ impl EtcdStore {
         Ok(found.iter().filter_map(record).collect())
     }
 
-    /// See [`crate::SlotStore::alive`].
     pub(crate) async fn alive(&self) -> Result<BTreeSet<String>, StoreError> {
         let prefix = self.keys.all_alive();
         let found = self.pool.all(&prefix, PAGE, GetOptions::new().with_keys_only()).await?;
@@ -163,7 +158,7 @@ mod tests {
     fn a_machine_has_moved_when_its_address_is_gone() {
         let [old, new] = ["192.0.2.1", "192.0.2.2"].map(|address| address.parse().unwrap());
         assert!(has_moved(old, &[new]));
-        assert!(!has_moved(old, &[new, old]), "it has one more");
-        assert!(!has_moved(old, &[]), "nothing is known");
+        assert!(!has_moved(old, &[new, old]), "an additional address is not a loss");
+        assert!(!has_moved(old, &[]), "the addresses are unknown");
     }
 }

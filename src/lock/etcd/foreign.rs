@@ -1,4 +1,4 @@
-//! Values of other programs in etcd v3.
+//! Reads values that other programs have stored in etcd v3.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,8 @@ use etcd_client::GetOptions;
 
 use super::{StoreError, access::Access, client::Pool};
 
-/// All values whose keys begin with `prefix`, of one moment. What is not UTF-8 is made so.
-///
-/// # Errors
-/// When etcd cannot be reached or used.
+/// Returns a consistent snapshot of all keys that start with `prefix`, with their values. Invalid
+/// UTF-8 is replaced.
 pub async fn read(access: &Access, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
     let found = Pool::new(access).get(prefix, GetOptions::new().with_prefix()).await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -1,7 +1,8 @@
-//! The leases that end halts with a time limit.
+//! Manages the etcd leases that end halts with a time limit.
 //!
-//! Each such halt has a leased key. The longest one always has `halt`, which waiters and version 0.1 watch. The
-//! others have `halt/<end>`. When another halt becomes the longest, its lease moves to `halt`.
+//! Each timed halt has a leased key. The longest halt always uses the key `halt`, which waiters and
+//! version 0.1 watch; the others use `halt/<end>`. When another halt becomes the longest, its lease
+//! moves to `halt`.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +11,23 @@ use lockkeeper_core::lock::semaphore::{Halt, Slots};
 
 use super::keys::Keys;
 
-/// Lease ids by key.
+/// The lease ids of timed halts, by etcd key.
 #[derive(Debug, Default)]
 pub(super) struct HaltLeases(BTreeMap<String, i64>);
 
 impl HaltLeases {
-    /// The request for the keys of `group`.
+    /// Returns the etcd operation that reads the halt keys of `group`.
     pub(super) fn read(keys: &Keys, group: &str, options: GetOptions) -> TxnOp {
         TxnOp::get(keys.halt(group), Some(options.with_prefix()))
     }
 
-    /// Adds the response to [`Self::read`].
+    /// Records the halt leases in the response to [`Self::read_op`].
     pub(super) fn add(&mut self, response: &GetResponse) {
         let found = response.kvs().iter();
         self.0.extend(found.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.lease())));
     }
 
-    /// `slots` without the halts whose lease has expired.
+    /// Returns `slots` without the halts whose lease has expired.
     pub(super) fn unexpired(&self, keys: &Keys, group: &str, slots: &Slots) -> Slots {
         let slots = slots.effective(self.0.contains_key(&keys.halt(group)));
         let timed = timed_halts(keys, group, &slots);
@@ -35,7 +36,8 @@ impl HaltLeases {
         })
     }
 
-    /// The writes that give each halt of `after` its key. A halt that is not in `before` gets `new_lease`.
+    /// Returns the writes that put each timed halt in `after` under its proper key. A halt that is
+    /// not in `before` gets `new_lease`.
     pub(super) fn writes(
         &self,
         keys: &Keys,
@@ -56,7 +58,7 @@ impl HaltLeases {
     }
 }
 
-/// The halts with a time limit, each with its key.
+/// Returns the halts that have a time limit, each with its etcd key.
 fn timed_halts<'a>(keys: &Keys, group: &str, slots: &'a Slots) -> Vec<(String, &'a Halt)> {
     let longest = keys.halt(group);
     let timed = slots.halts().filter_map(|halt| Some((halt.expires?, halt))).enumerate();

@@ -1,7 +1,7 @@
-//! What a member says of itself, to a user who may ask for everything and to one who may not.
+//! Queries the status of individual etcd members, with or without permission to use the status API.
 //!
-//! Some releases of etcd tell only their root how a member is. That it refuses to say so is the answer of a
-//! member that is there; whether it is well shows in what everybody may ask.
+//! Some etcd releases show a member's status only to the root user. A refusal still proves that the
+//! member is running, and its health is then inferred from requests that any user may make.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +16,22 @@ use super::{
     place::DEADLINE,
 };
 
-/// What each URL answered.
+/// The result of the status query for each member URL.
 pub(super) type Answers = BTreeMap<String, Result<Heard, Failure>>;
 
-/// What the member behind a URL says.
+/// The status that one etcd member reports about itself.
 #[derive(Debug)]
 pub(super) struct Heard {
-    /// Its cluster and its id; `None` when it does not say who it is.
+    /// The cluster id and member id, or `None` if the member does not reveal them.
     pub(super) who: Option<(u64, u64)>,
     pub(super) status: Status,
     pub(super) alarms: Vec<Alarm>,
-    /// The others have confirmed its answer, so there is a quorum.
+    /// The member served a linearizable read, which proves that the cluster has a quorum.
     pub(super) confirmed: bool,
 }
 
-/// Asks every URL once, all at the same time. `key`: one we may read.
+/// Queries the etcd members at all `urls` concurrently, once per URL. `key` is any key that we are
+/// allowed to read.
 pub(super) async fn ask<'a>(
     pool: &Pool,
     urls: impl Iterator<Item = &'a str>,
@@ -44,14 +45,15 @@ pub(super) async fn ask<'a>(
     join_all(asked).await.into_iter().collect()
 }
 
-/// How the member behind `url` is. An error says that it does not answer, or that something else does.
+/// Queries the status of the etcd member at `url`. Fails if there is no response, or if the server
+/// is not etcd.
 async fn hear(pool: &Pool, url: &str, key: &str) -> Result<Heard, Failure> {
     match pool.unnamed(url, DEADLINE, NeedsLeader::No, status).await {
         Ok(said) => return Ok(Heard::of(&said)),
         Err(failure) if !failure.answered => return Err(failure),
         Err(_) => {}
     }
-    // A login takes a quorum, so first what takes none.
+    // Logging in needs a quorum, so first try a request that does not.
     if let Err(cut_off) = pool.unnamed(url, DEADLINE, NeedsLeader::Yes, status).await
         && cut_off.says(NO_LEADER)
     {
@@ -64,14 +66,14 @@ async fn hear(pool: &Pool, url: &str, key: &str) -> Result<Heard, Failure> {
     }
     Ok(match pool.named(url, DEADLINE, |client| read(client, key)).await {
         Ok(header) => Heard::reading(header.as_ref()),
-        // Keys are refused only after the others have confirmed who may read them.
+        // etcd denies access to a key only after a quorum has confirmed the permissions.
         Err(denied) if denied.says(DENIED) => Heard::reading(None),
         Err(learner) if learner.says(LEARNER) => Heard::little(Leader::Hidden, None),
         Err(failure) => Heard::little(Leader::Hidden, Some(failure.what)),
     })
 }
 
-/// Whether the member behind `url` has the others confirm what it reads.
+/// Returns whether the etcd member at `url` can serve a linearizable read, which needs a quorum.
 pub(super) async fn is_confirmed(pool: &Pool, url: &str, key: &str) -> bool {
     match pool.at(url, DEADLINE, |client| read(client, key)).await {
         Ok(_) => true,
@@ -79,7 +81,7 @@ pub(super) async fn is_confirmed(pool: &Pool, url: &str, key: &str) -> bool {
     }
 }
 
-/// The status of the one member behind `url`.
+/// Returns the raw status response of the etcd member at `url`.
 pub(super) async fn status_of(pool: &Pool, url: &str) -> Result<StatusResponse, Failure> {
     pool.at(url, DEADLINE, status).await
 }
@@ -88,7 +90,7 @@ async fn status(mut client: Client) -> Result<StatusResponse, etcd_client::Error
     client.status().await
 }
 
-/// A read that a quorum has to confirm.
+/// Makes a read that succeeds only if etcd has a quorum, and returns the response header.
 async fn read(mut client: Client, key: &str) -> Result<Option<ResponseHeader>, etcd_client::Error> {
     let mut answer = client.get(key, Some(GetOptions::new().with_count_only())).await?;
     Ok(answer.take_header())
@@ -115,12 +117,13 @@ impl Heard {
         Self { who: said.header().map(ids), status, alarms, confirmed: false }
     }
 
-    /// What a confirmed read tells: that there is a leader, and who answers.
+    /// Builds a member report from a linearizable read, which shows only that there is a leader and
+    /// which member responded.
     fn reading(header: Option<&ResponseHeader>) -> Self {
         Self { who: header.map(ids), confirmed: true, ..Self::little(Leader::Hidden, None) }
     }
 
-    /// A member that is there and says no more than this.
+    /// Builds the report of a member that is running but reveals no status details.
     fn little(leader: Leader, error: Option<String>) -> Self {
         let status = Status {
             version: String::new(),
@@ -139,8 +142,8 @@ fn ids(header: &ResponseHeader) -> (u64, u64) {
     (header.cluster_id(), header.member_id())
 }
 
-/// The alarm in a member's complaint `memberID:123 alarm:NOSPACE`. Asking for alarms outright needs a
-/// quorum, this does not.
+/// Parses a status error such as `memberID:123 alarm:NOSPACE`. Unlike the alarm API, the status
+/// works without a quorum.
 fn alarm(error: &str) -> Option<Alarm> {
     let mut words = error.split_whitespace();
     let member = words.next()?.strip_prefix("memberID:")?.parse().ok()?;

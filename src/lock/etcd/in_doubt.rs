@@ -1,7 +1,8 @@
-//! Admissions that were sent to etcd and never answered.
+//! Tracks admissions (transactions that take a lock slot) that were sent to etcd but got no
+//! response.
 
 use std::{collections::BTreeSet, sync::Mutex};
 
-/// Pollers (group and node) with an admission under way of which nothing is known yet. Without a
-/// ticket, whose end would void it, it could still land after its claimant has departed.
+/// The (group, node) pairs of polling clients with an admission whose outcome is unknown. No ticket
+/// guards such an admission, so it could still commit after the client has ended its claim.
 pub(super) type InDoubt = Mutex<BTreeSet<(String, String)>>;

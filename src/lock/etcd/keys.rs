@@ -1,18 +1,17 @@
-//! Where things are in etcd.
+//! The layout of lockkeeper's keys in etcd.
 
 use lockkeeper_core::lock::turn::Awaited;
 
-/// Key names of one fleet.
+/// Builds the etcd key names for one fleet.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
     prefix: String,
 }
 
-/// Keys that are watched together.
+/// An inclusive range of etcd keys that one watch covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Range {
     pub(super) from: String,
-    /// The last of them.
     pub(super) last: String,
 }
 
@@ -27,147 +26,157 @@ impl Keys {
         Self { prefix: prefix.trim_end_matches('/').to_owned() }
     }
 
-    /// All groups.
+    /// Returns the key prefix of all lock groups.
     pub(super) fn groups(&self) -> String {
         format!("{}/groups/", self.prefix)
     }
 
-    /// The group a key of a group is of.
+    /// Returns the name of the lock group that `key` belongs to.
     pub(super) fn group_of<'a>(&self, key: &'a str) -> Option<&'a str> {
         key.strip_prefix(&self.groups())?.split_once('/').map(|(group, _)| group)
     }
 
-    /// The semaphore. No lease: it outlives the holder's reboot.
+    /// Returns the key of a group's semaphore. It has no lease, so that it survives the holder's
+    /// reboot.
     pub(super) fn slots(&self, group: &str) -> String {
         self.in_group(group, "slots")
     }
 
-    /// Present while the group settles after an unlock; its lease is the clock.
+    /// Returns the key that exists during a group's settle time after a slot is released. The key's
+    /// lease measures that time.
     pub(super) fn settle(&self, group: &str) -> String {
         self.in_group(group, "settle")
     }
 
-    /// Present while the longest halt with a time limit lasts; its lease is the clock. Also the prefix of the keys
-    /// of shorter halts.
+    /// Returns the key that exists during a group's longest timed halt; the key's lease measures
+    /// that time. It is also the prefix of the keys of shorter halts.
     pub(super) fn halt(&self, group: &str) -> String {
         self.in_group(group, "halt")
     }
 
-    /// All tickets.
+    /// Returns the key prefix of all tickets in a group's queue.
     pub(super) fn queue(&self, group: &str) -> String {
         self.in_group(group, "queue/")
     }
 
-    /// The ticket of `node`, under a lease its waiter keeps alive.
+    /// Returns the key of a node's queue ticket. The waiter keeps the key's lease alive.
     pub(super) fn ticket(&self, group: &str, node: &str) -> String {
         self.in_group(group, &format!("queue/{}", segment(node)))
     }
 
-    /// The create revision of the ticket that was admitted last.
+    /// Returns the key that stores the create revision of the most recently admitted ticket.
     pub(super) fn served(&self, group: &str) -> String {
         self.in_group(group, "served")
     }
 
-    /// Written with the admission of `node` and deleted with it: its modification revision is the
-    /// fencing token, which the semaphore's own revision cannot be once others come and go.
+    /// Returns the key that exists while `node` holds a slot. Its modification revision is the
+    /// fencing token; the semaphore's own revision is unsuitable, because it changes when other
+    /// holders come and go.
     pub(super) fn holder(&self, group: &str, node: &str) -> String {
         self.in_group(group, &format!("holder/{}", segment(node)))
     }
 
-    /// All that happened.
+    /// Returns the key prefix of a group's history entries.
     pub(super) fn history(&self, group: &str) -> String {
         self.in_group(group, "history/")
     }
 
-    /// What was done by a change made on top of what was read at `revision`.
+    /// Returns the key of the history entry for a change that is based on a read at `revision`.
     pub(super) fn entry(&self, group: &str, revision: i64) -> String {
         self.in_group(group, &format!("history/{revision:020}"))
     }
 
-    /// All that the nodes of the group have verified.
+    /// Returns the key prefix of the package lists that a group's canaries have verified.
     pub(super) fn all_verified(&self, group: &str) -> String {
         self.in_group(group, "verified/")
     }
 
-    /// What `node` has verified. No lease: it holds while the node is away.
+    /// Returns the key of the package list that `node` has verified. It has no lease, so it stays
+    /// valid while the node is down.
     pub(super) fn verified(&self, group: &str, node: &str) -> String {
         self.in_group(group, &format!("verified/{}", segment(node)))
     }
 
-    /// All records of nodes.
+    /// Returns the key prefix of all node status records.
     pub(super) fn nodes(&self) -> String {
         format!("{}/nodes/", self.prefix)
     }
 
-    /// The record of `node`.
+    /// Returns the key of a node's status record.
     pub(super) fn node(&self, node: &str) -> String {
         format!("{}/nodes/{node}", self.prefix)
     }
 
-    /// Whether `node` is in service, alone, for load balancers.
+    /// Returns the key that tells load balancers whether `node` is in service.
     pub(super) fn service(&self, node: &str) -> String {
         format!("{}/service/{node}", self.prefix)
     }
 
-    /// Where load balancers reach all nodes.
+    /// Returns the key prefix of the node addresses that load balancers use.
     pub(super) fn addresses(&self) -> String {
         format!("{}/address/", self.prefix)
     }
 
-    /// Where load balancers reach `node`, without a port. No lease: it holds while the node is down.
+    /// Returns the key of the address, without a port, at which load balancers reach `node`. It has
+    /// no lease, so it stays while the node is down.
     pub(super) fn address(&self, node: &str) -> String {
         format!("{}/address/{node}", self.prefix)
     }
 
-    /// The host name of `node`, alone, for load balancers.
+    /// Returns the key that gives load balancers the host name of `node`.
     pub(super) fn name(&self, node: &str) -> String {
         format!("{}/name/{node}", self.prefix)
     }
 
-    /// Nodes whose agent runs.
+    /// Returns the key prefix of all heartbeat keys.
     pub(super) fn all_alive(&self) -> String {
         format!("{}/alive/", self.prefix)
     }
 
-    /// Present while the agent of `node` runs.
+    /// Returns the heartbeat key, which exists while the agent on `node` is running.
     pub(super) fn alive(&self, node: &str) -> String {
         format!("{}/alive/{node}", self.prefix)
     }
 
-    /// The machines that are not heard, and for how long.
+    /// Returns the key that lists the nodes without a heartbeat, and how long each has been
+    /// missing.
     pub(super) fn missed(&self) -> String {
         format!("{}/missed", self.prefix)
     }
 
-    /// Present while nobody needs to look for them again; its lease is the clock.
+    /// Returns the key that exists until the next scan for missing nodes is due. The key's lease
+    /// measures the interval.
     pub(super) fn missed_lately(&self) -> String {
         format!("{}/missed-lately", self.prefix)
     }
 
-    /// The records that hubs keep for their clients.
+    /// Returns the key prefix of the status records that hubs store for their clients.
     pub(super) fn clients(&self) -> String {
         format!("{}/clients/", self.prefix)
     }
 
-    /// One of them.
+    /// Returns the key of the status record that a hub stores for its client `node`.
     pub(super) fn client(&self, node: &str) -> String {
         self.clients() + &segment(node)
     }
 
-    /// Who sends the fleet's messages, under that one's lease.
+    /// Returns the key that names the elected notification sender. It is attached to the sender's
+    /// lease.
     pub(super) fn sender(&self) -> String {
         format!("{}/sender", self.prefix)
     }
 
-    /// What has been reported, and what is still to be delivered.
+    /// Returns the key that records which notifications have been reported and which are still
+    /// undelivered.
     pub(super) fn outbox(&self) -> String {
         format!("{}/outbox", self.prefix)
     }
 
-    /// What a waiter waits for.
+    /// Returns the key range that a waiter must watch to notice a change of `awaited`.
     pub(super) fn awaited(&self, awaited: &Awaited) -> Range {
         match awaited {
-            // Next to each other, and awaited together: one watch brings both.
+            // The settle and slots keys are adjacent and always awaited together, so one watch
+            // covers both.
             Awaited::Slots(group) | Awaited::Settle(group) => {
                 Range { from: self.settle(group), last: self.slots(group) }
             }
@@ -181,8 +190,8 @@ impl Keys {
     }
 }
 
-/// A node id as a part of a key. Those of agents are hexadecimal and stay as they are; one that came
-/// over FleetLock may be any text.
+/// Percent-encodes a node id for use as a key segment. Agents' ids are hexadecimal and stay
+/// unchanged, but a FleetLock client's id may be any text.
 fn segment(node: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     let part = |byte: u8| {
@@ -191,7 +200,7 @@ fn segment(node: &str) -> String {
     node.bytes().map(part).collect()
 }
 
-/// The node id that a part of a key stands for.
+/// Decodes a percent-encoded key segment into a node id.
 pub(super) fn node_of(segment: &str) -> String {
     let mut parts = segment.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -253,7 +262,7 @@ mod tests {
             let part = key.strip_prefix("/p/groups/g/holder/").unwrap();
             assert!(!part.contains('/') && node_of(part) == id, "{id:?} {part}");
         }
-        assert_eq!(node_of("100%"), "100%", "somebody else's key");
+        assert_eq!(node_of("100%"), "100%", "a key that another program wrote is left as is");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What happened to the semaphores, kept for a while.
+//! Stores the history of semaphore changes in etcd, under leases that expire after 30 days.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -11,17 +11,18 @@ use tokio::time::Instant;
 
 use super::{client::Pool, failure::Failure, value::encode};
 
-/// What happened longer ago is forgotten.
+/// How long entries of the lock history are kept.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Entries share a lease, so that each change needs one request and not two; it is used for so long.
+/// How long one lease is reused for new history entries. Sharing a lease saves one request per
+/// change.
 const SHARED: Duration = Duration::from_secs(24 * 3600);
 
-/// The lease on which this process's entries hang.
+/// The etcd lease that this process attaches to its history entries.
 #[derive(Debug, Default)]
 pub(super) struct Ledger(Mutex<Option<(i64, Instant)>>);
 
 impl Ledger {
-    /// The lease for entries made now.
+    /// Returns the lease for new history entries, granting a new one if necessary.
     pub(super) async fn lease(&self, pool: &Pool) -> Result<i64, Failure> {
         let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((lease, _)) = known.filter(|(_, since)| since.elapsed() < SHARED) {
@@ -32,29 +33,29 @@ impl Ledger {
         Ok(lease)
     }
 
-    /// The lease is gone (an etcd restored from a backup): the next one will be new.
+    /// Drops the cached lease after etcd has lost it, for example in a restore from backup.
     pub(super) fn forget(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 
-/// Puts an entry under the ledger's lease.
+/// Returns the etcd operation that writes a history entry under `lease`.
 pub(super) fn put(key: String, entry: &Entry, lease: i64) -> Result<TxnOp, Failure> {
     Ok(TxnOp::put(key, encode(entry)?, Some(PutOptions::new().with_lease(lease))))
 }
 
-/// An entry as stored; one in a form not known here is left out.
+/// Parses a stored history entry. Logs a warning and returns `None` if the format is unknown.
 pub(super) fn entry(kv: &KeyValue) -> Option<Entry> {
     let read = serde_json::from_slice(kv.value());
     if let Err(error) = &read {
         let key = String::from_utf8_lossy(kv.key());
-        tracing::warn!(%key, %error, "an entry of the history is in a form not known here");
+        tracing::warn!(%key, %error, "skipping a lock history entry that cannot be parsed");
     }
     read.ok()
 }
 
-/// Whether an entry is to be told still. Its lease only cleans up: etcd gives it its full time again with each
-/// new leader.
+/// Returns whether a history entry is recent enough to be shown. The lease is only for cleanup,
+/// because etcd restarts its TTL at every leader change.
 pub(super) fn is_kept(entry: &Entry, now: jiff::Timestamp) -> bool {
     now.duration_since(entry.at) <= jiff::SignedDuration::try_from(KEPT).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! Who is before us? Finding the one ticket a waiter waits for, with as little search as possible.
+//! Finds a waiter's predecessor in the queue: the one ticket that the waiter has to watch.
 //!
-//! etcd keeps keys by name: to order a queue by create revision it reads all of it. A waiter does
-//! that once, when it joins.
+//! etcd indexes keys by name, so sorting a queue by create revision reads the entire queue. A
+//! waiter normally does that only once, when it joins.
 
 use etcd_client::{GetOptions, GetResponse, KeyValue, SortOrder, SortTarget, TxnOp};
 use lockkeeper_core::lock::{
@@ -11,27 +11,28 @@ use lockkeeper_core::lock::{
 
 use super::keys::{self, Keys};
 
-/// It takes a search of the queue to tell who is before us.
+/// The waiter's predecessor cannot be determined without searching the queue.
 pub(super) struct Unclear;
 
-/// How the ticket that stands before ours is found.
+/// How to find the ticket that is ahead of ours in the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Line {
-    /// It is the first of all, if that is not ours.
+    /// Read the oldest ticket in the queue; unless it is ours, it is ahead of us.
     First,
-    /// It is the youngest or, if that is ours, the one before it: ours was just made, if there is one.
+    /// Read the two newest tickets, and take the newest one that is not ours. Used when our ticket
+    /// has just been created or does not exist.
     Youngest,
-    /// It is the youngest that is older than ours, of this create revision.
+    /// Read the newest ticket that is older than ours, whose create revision is given.
     Before(i64),
-    /// It is this node's, of this create revision, or there is none any more. Of all ways this is the
-    /// one that takes no search of the queue.
+    /// Check that the known predecessor, identified by node and create revision, is still queued.
+    /// This needs no search of the queue.
     Behind { node: String, create: i64 },
-    /// There is none: our tickets are the first, and stay it.
+    /// Read nothing: our ticket is at the head of the queue, and stays there.
     Head,
 }
 
 impl Line {
-    /// What to read for it.
+    /// Returns the etcd reads that find the predecessor.
     pub(super) fn reads(&self, keys: &Keys, group: &str) -> Vec<TxnOp> {
         let sorted = |order, limit| {
             GetOptions::new().with_prefix().with_sort(SortTarget::Create, order).with_limit(limit)
@@ -50,7 +51,8 @@ impl Line {
         }
     }
 
-    /// What was read for it: the ticket before `own`.
+    /// Extracts the predecessor of the ticket at `own_key` from the responses to
+    /// [`Self::read_ops`].
     pub(super) fn ahead(
         &self,
         keys: &Keys,
@@ -65,7 +67,8 @@ impl Line {
             Self::First | Self::Youngest | Self::Before(_) | Self::Head => Ok(place),
             Self::Behind { create, .. } => {
                 let stands = place.filter(|place| place.create == *create);
-                // Whoever was admitted was the first: now we are.
+                // Only the head of the queue is admitted, so if our predecessor was admitted, we
+                // are now the head.
                 let served = reads.get(1).and_then(|get| get.kvs().first());
                 let admitted = served.is_some_and(|kv| kv.value() == create.to_string().as_bytes());
                 if stands.is_some() || admitted { Ok(stands) } else { Err(Unclear) }
@@ -73,7 +76,8 @@ impl Line {
         }
     }
 
-    /// As it is after a look that found out.
+    /// Returns the query for the next read, given a group snapshot in which the predecessor is
+    /// known.
     pub(super) fn after(group: &GroupLook) -> Self {
         match &group.ahead {
             None => Self::Head,
@@ -82,7 +86,8 @@ impl Line {
     }
 }
 
-/// A ticket as stored. One that cannot be read still holds its place: it stands under its key's name.
+/// Parses a stored queue ticket. An unparsable ticket keeps its position, under the node id in its
+/// key.
 pub(super) fn ticket(keys: &Keys, group: &str, kv: &KeyValue) -> Ticket {
     let key = String::from_utf8_lossy(kv.key());
     let node = keys::node_of(key.strip_prefix(&keys.queue(group)).unwrap_or(&key));
@@ -90,14 +95,14 @@ pub(super) fn ticket(keys: &Keys, group: &str, kv: &KeyValue) -> Ticket {
         node: node.clone(),
         name: node.clone(),
         nonce: String::new(),
-        reason: "(a ticket in a form not known here)".to_owned(),
+        reason: "(cannot parse this ticket)".to_owned(),
         release: None,
     });
     ticket.node = node;
     ticket
 }
 
-/// A ticket with its place in the queue.
+/// Parses a stored queue ticket together with its revisions and lease.
 pub(super) fn place(keys: &Keys, group: &str, kv: &KeyValue) -> Place {
     Place {
         ticket: ticket(keys, group, kv),

@@ -1,4 +1,5 @@
-//! Reading a [`Look`] out of etcd, and keeping it true by what a watch brings. No I/O here.
+//! Builds a waiter's snapshot of its lock groups ([`Look`]) from etcd responses, and updates it
+//! from watch events. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{error::StoreError, stored::parse_slots};
 
-/// A look at some groups of a node: what to read for it, and how to understand the answer.
+/// Builds the etcd reads for a snapshot of one node's lock groups, and parses the response.
 pub(super) struct Reading<'a> {
     keys: &'a Keys,
     node: &'a str,
@@ -31,7 +32,7 @@ impl<'a> Reading<'a> {
         Self { keys, node, groups: groups.collect() }
     }
 
-    /// What to read.
+    /// Returns the etcd reads that make up the snapshot.
     pub(super) fn ops(&self) -> Vec<TxnOp> {
         let of_group = |(group, line): &(&str, Line)| {
             let one_each = self.each(group).map(|key| TxnOp::get(key, None));
@@ -51,11 +52,8 @@ impl<'a> Reading<'a> {
         ]
     }
 
-    /// The answer to [`Self::ops`], which stand last in the transaction. `None` when it takes a
-    /// search of the queue to tell who is before us.
-    ///
-    /// # Errors
-    /// When a semaphore cannot be understood.
+    /// Parses the response to [`Self::read_ops`], which must come last in the transaction. Returns
+    /// `None` if the waiter's predecessor can only be found by searching the queue.
     pub(super) fn understand(&self, answer: &TxnResponse) -> Result<Option<Look>, StoreError> {
         let answers = answer.op_responses();
         let mut reads: Vec<_> = answers.iter().filter_map(as_get).collect();
@@ -97,10 +95,9 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// A look with `changes` made, or `None` when they can only be understood by another look.
-///
-/// # Errors
-/// When a semaphore cannot be understood.
+/// Applies watch events to a snapshot. Returns `None` if the snapshot must be read again: the
+/// predecessor has left, a delayed admission of ours has committed, or an event is for an unknown
+/// group.
 pub(super) fn after(
     mut look: Look,
     keys: &Keys,
@@ -129,7 +126,8 @@ pub(super) fn after(
     Ok((!late_commit).then_some(look))
 }
 
-/// A semaphore as read, with the revision of its last change (0 when the key does not exist yet).
+/// Parses a group's semaphore and returns it with its modification revision. A missing key yields
+/// an empty semaphore and revision 0.
 pub(super) fn semaphore(key: &str, answer: &GetResponse) -> Result<(Slots, i64), StoreError> {
     match answer.kvs().first() {
         None => Ok((Slots::default(), 0)),
@@ -145,10 +143,10 @@ fn changed(change: &Change) -> Result<(Slots, i64), StoreError> {
 }
 
 pub(super) fn incomplete(place: &str) -> StoreError {
-    StoreError::Unusable { what: format!("{place}: incomplete answer") }
+    StoreError::Unusable { what: format!("{place}: etcd sent an incomplete response") }
 }
 
-/// The reads among a transaction's answers.
+/// Returns the result of a transaction operation if that operation was a read.
 pub(super) fn as_get(answer: &TxnOpResponse) -> Option<&GetResponse> {
     match answer {
         TxnOpResponse::Get(get) => Some(get),
@@ -235,7 +233,7 @@ mod tests {
         };
         assert!(changes(second(), &[change("a", Some(vec![]))]).is_some());
         assert_eq!(changes(second(), &[change("a", None)]), None);
-        assert!(changes(second(), &[change("b", None)]).is_some(), "watched once, long gone");
+        assert!(changes(second(), &[change("b", None)]).is_some(), "a former predecessor is ignored");
     }
 
     #[test]

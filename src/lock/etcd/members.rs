@@ -1,4 +1,5 @@
-//! The cluster's members, each asked how it is.
+//! Lists the members of the etcd cluster and collects the status of each, for the quorum checks
+//! before a reboot.
 
 use std::net::IpAddr;
 
@@ -14,9 +15,9 @@ use super::{
 };
 
 impl EtcdStore {
-    /// The cluster as its members tell it, seen from the machine with the addresses `own`. Works
-    /// without a quorum too, as long as one member answers. Where etcd does not tell who they are, they
-    /// are taken from the endpoints.
+    /// Returns the state of the etcd cluster as seen from the machine with the addresses `own`.
+    /// Works without a quorum as long as one member responds. If etcd withholds the member list,
+    /// the members are inferred from the endpoints.
     pub(super) async fn members(&self, own: &[IpAddr]) -> Result<Cluster, Failure> {
         let mut cluster = match self.member_list().await {
             Ok(list) => self.listed(own, &list).await,
@@ -26,7 +27,8 @@ impl EtcdStore {
             cluster.confirmed = self.confirmed(&cluster).await;
         }
         if cluster.is_half_seen() && cluster.has_quorum() {
-            // Members that do not tell how they are do not tell of alarms either.
+            // Members that withhold their status also withhold their alarms, so query those
+            // separately.
             cluster.alarms.extend(self.alarms().await);
             cluster.alarms.sort();
             cluster.alarms.dedup();
@@ -52,7 +54,8 @@ impl EtcdStore {
         }
     }
 
-    /// A list confirmed by a member that sees a leader; else any member's.
+    /// Returns etcd's member list, preferably from a member that has a leader, otherwise from any
+    /// member.
     async fn member_list(&self) -> Result<MemberListResponse, Failure> {
         let failure = match self.pool.members().await {
             Ok(list) => return Ok(list),
@@ -64,7 +67,7 @@ impl EtcdStore {
         join_all(asked).await.into_iter().find_map(Result::ok).ok_or(failure)
     }
 
-    /// Whether a quorum stands behind one of the members that see a leader.
+    /// Returns whether any etcd member that has a leader can prove a quorum with a read.
     async fn confirmed(&self, cluster: &Cluster) -> bool {
         let leads = |member: &&Member| {
             member.answer.as_ref().is_ok_and(|status| status.leader != Leader::None)
@@ -75,7 +78,7 @@ impl EtcdStore {
         join_all(asked).await.contains(&true)
     }
 
-    /// The alarms there are, where etcd tells us.
+    /// Returns etcd's active alarms, or an empty list if they cannot be queried.
     async fn alarms(&self) -> Vec<Alarm> {
         let asked = self.pool.call(super::Call::Read, |mut client| async move {
             client.alarm(AlarmAction::Get, AlarmType::None, None).await
@@ -89,8 +92,8 @@ impl EtcdStore {
     }
 }
 
-/// A member that does not say who it is, is the one that advertises the URL at which it answers, if no
-/// other does.
+/// Fills in the id of each etcd member that did not reveal it, if exactly one member advertises the
+/// URL at which it responded.
 fn name(answers: &mut Answers, cluster: u64, members: &[etcd_client::Member]) {
     for (url, answer) in answers {
         let Ok(heard @ Heard { who: None, .. }) = answer else { continue };
@@ -101,12 +104,13 @@ fn name(answers: &mut Answers, cluster: u64, members: &[etcd_client::Member]) {
     }
 }
 
-/// Which member of the cluster `id` answers at `url`.
+/// Returns the id of the etcd member that responds at `url`, if it belongs to the cluster
+/// `cluster_id`.
 fn who(url: &str, id: u64, answers: &Answers) -> Result<u64, String> {
     match answers.get(url) {
-        None => Err(format!("{url}: not asked")),
+        None => Err(format!("{url}: not queried")),
         Some(Err(failure)) => Err(failure.what.clone()),
-        Some(Ok(Heard { who: None, .. })) => Err(format!("{url}: it does not say who it is")),
+        Some(Ok(Heard { who: None, .. })) => Err(format!("{url}: the member does not reveal its id")),
         Some(Ok(Heard { who: Some((cluster, member)), .. })) if *cluster == id => Ok(*member),
         Some(Ok(_)) => Err(format!("{url}: a member of another cluster answers")),
     }
@@ -127,7 +131,7 @@ fn seen(member: &etcd_client::Member, id: u64, answers: &Answers, spots: &Spots<
     }
 }
 
-/// Why nothing is known of a member.
+/// Explains why no status is available for an etcd member.
 fn unheard(member: &etcd_client::Member, id: u64, answers: &Answers) -> Unheard {
     let why = |url: &String| match who(url, id, answers) {
         Ok(_) => format!("{url}: another member answers"),
@@ -135,14 +139,14 @@ fn unheard(member: &etcd_client::Member, id: u64, answers: &Answers) -> Unheard 
     };
     let urls = member.client_urls();
     if urls.is_empty() {
-        return Unheard::unknown("it has no address for clients");
+        return Unheard::unknown("it advertises no client URL");
     }
     let nobody = |url| matches!(answers.get(url), Some(Err(failure)) if failure.is_silence());
     let why = urls.iter().map(why).collect::<Vec<_>>().join("; ");
     Unheard { silent: urls.iter().all(nobody), why }
 }
 
-/// Every alarm that somebody tells of, once.
+/// Returns the alarms in all member reports, without duplicates.
 pub(super) fn alarms<'a>(answers: impl Iterator<Item = &'a Heard>) -> Vec<Alarm> {
     let mut alarms: Vec<Alarm> = answers.flat_map(|heard| heard.alarms.clone()).collect();
     alarms.sort();

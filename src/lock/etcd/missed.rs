@@ -1,4 +1,5 @@
-//! Machines that are not heard any more.
+//! Detects nodes that have stopped sending heartbeats, frees their lock slots, and removes their
+//! records from etcd.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,11 +18,10 @@ use tokio::time::sleep;
 use super::{AT_ONCE, Changed, EtcdStore, PAGE, client::Call, value::encode};
 use crate::{error::StoreError, stored::parse};
 
-/// Load balancers have read after this long that a machine is down.
+/// The time that load balancers get to notice that a node is down, before its keys are deleted.
 const NOTICED: Duration = Duration::from_secs(1);
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::missed`].
     pub(crate) async fn missed(&self, every: Duration) -> Result<Option<Missed>, StoreError> {
         let lately = self.keys.missed_lately();
         let count = GetOptions::new().with_count_only();
@@ -34,7 +34,8 @@ impl EtcdStore {
         if !self.pool.txn(Call::Write, turn).await?.succeeded() {
             return Ok(None);
         }
-        // First the records: who tells of himself meanwhile is told from who is silent by the revision.
+        // Read the records before the heartbeats: a node that reports in between gets a new
+        // revision, which distinguishes it from a missing node.
         let (prefix, keys) = (self.keys.nodes(), GetOptions::new().with_keys_only());
         let records = self.pool.all(&prefix, PAGE, keys).await?;
         let alive = self.alive().await?;
@@ -58,7 +59,6 @@ impl EtcdStore {
         Ok(kept.succeeded().then_some(missed))
     }
 
-    /// See [`crate::SlotStore::free`].
     pub(crate) async fn free(
         &self,
         groups: &[String],
@@ -83,7 +83,6 @@ impl EtcdStore {
         Ok(matches!(self.try_change(&seen, free, None).await?, Changed::Yes))
     }
 
-    /// See [`crate::SlotStore::forget`].
     pub(crate) async fn forget(&self, node: &str, silence: &Silence) -> Result<bool, StoreError> {
         let service = self.keys.service(node);
         let unheard = self.unheard(node, silence.told);
@@ -98,7 +97,7 @@ impl EtcdStore {
         if !self.pool.txn(Call::Write, forget).await?.succeeded() {
             return Ok(false);
         }
-        // What a canary has verified is all that it had installed.
+        // Also delete the package lists that the node published as a canary.
         for groups in self.groups().await?.chunks(AT_ONCE) {
             let verified = groups.iter().map(|group| self.keys.verified(group, node));
             let deletes: Vec<_> = verified.map(|key| TxnOp::delete(key, None)).collect();
@@ -107,7 +106,6 @@ impl EtcdStore {
         Ok(true)
     }
 
-    /// See [`crate::SlotStore::forget_at_once`].
     pub(crate) async fn forget_at_once(
         &self,
         node: &str,
@@ -120,7 +118,6 @@ impl EtcdStore {
         self.forget(node, silence).await
     }
 
-    /// See [`crate::SlotStore::say_goodbye`].
     pub(crate) async fn say_goodbye(&self, node: &str) -> Result<(), StoreError> {
         let alive = TxnOp::delete(self.keys.alive(node), None);
         self.pool.txn(Call::Write, Txn::new().and_then([alive])).await?;
@@ -136,8 +133,9 @@ impl EtcdStore {
         }
     }
 
-    /// Whoever had this name and this address before, and is not heard, is down with this machine: it was
-    /// reinstalled, and load balancers would go on sending requests to its old self.
+    /// Marks other node ids with the same host name and address, and no heartbeat, as down. They
+    /// belong to an earlier installation of this machine, to which load balancers would otherwise
+    /// keep sending requests.
     pub(super) async fn take_former_along(
         &self,
         node: &str,
@@ -163,7 +161,8 @@ impl EtcdStore {
         Ok(())
     }
 
-    /// That a machine has said nothing since it `told` something last, and does not say that it is alive.
+    /// Returns transaction guards which check that the node's record is still at `revision` and
+    /// that the node has no heartbeat.
     fn unheard(&self, node: &str, told: i64) -> [Compare; 2] {
         [
             Compare::mod_revision(self.keys.node(node), CompareOp::Equal, told),

@@ -1,7 +1,8 @@
-//! The semaphores of a fleet in etcd v3.
+//! The etcd v3 backend of [`crate::SlotStore`], which documents the methods that both types share.
 //!
-//! One value per group holds the slots, without a lease, so that it outlives its holder's reboot.
-//! Waiters queue with leased tickets. Every change is one transaction on the revisions that were read.
+//! Each group's semaphore is one value without a lease, so that it survives the holder's reboot.
+//! Waiters queue with leased tickets. Every change is one transaction, guarded by the revisions
+//! that were read.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,30 +73,31 @@ mod value;
 mod wait;
 mod watch;
 
-/// Rounds a change is tried while others change the same value; each round somebody wins.
+/// How often a write is attempted while other clients change the same value. Each conflict means
+/// that another client has made progress.
 const ROUNDS: u32 = 100;
-/// Times in doubt about the outcome after which the caller decides.
+/// How often a write with an unknown outcome is retried before the error is returned to the caller.
 const DOUBTS: u32 = 3;
 
-/// Keys that are read at once: each has a few hundred bytes.
+/// Keys per range request, for values of a few hundred bytes.
 const PAGE: i64 = 2000;
-/// The same for the records of machines, which have a few kilobytes at most.
+/// Keys per range request for node records, which have up to a few kilobytes each.
 const PAGE_OF_RECORDS: i64 = 250;
-/// Groups that are looked at in one transaction, of which etcd takes 128 operations.
+/// Lock groups per transaction. etcd allows at most 128 operations in one transaction.
 const AT_ONCE: usize = 32;
 
-/// How long things last.
+/// The lease TTLs and the refresh interval of the etcd store.
 #[derive(Clone, Copy, Debug)]
 struct Timing {
-    /// A waiter that is silent for this long has left the queue.
+    /// A waiter that does not renew its ticket for this long is removed from the queue.
     ticket_lease: Duration,
-    /// A waiter looks again after this long, whatever its watch says.
+    /// A waiter reads the lock again after this long, even if its watch reports no change.
     look_again: Duration,
-    /// A node whose agent is silent for this long is not alive.
+    /// A node whose agent sends no heartbeat for this long no longer counts as alive.
     alive_lease: Duration,
 }
 
-/// The semaphores of a fleet in etcd.
+/// A lock store that keeps the fleet's semaphores in etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdStore {
     pool: Pool,
@@ -108,27 +110,27 @@ pub struct EtcdStore {
     admitted: Arc<Admitted>,
 }
 
-/// What came of a change.
+/// The result of one attempt to change semaphores with a guarded transaction.
 enum Changed {
     Yes,
-    /// There was nothing to change.
+    /// The edit changed nothing, so no write was sent.
     Nothing,
-    /// Somebody was faster.
+    /// A concurrent write or an expired lease made the transaction fail.
     Lost,
 }
 
-/// A time that a change starts, measured by a lease.
+/// A settle time or timed halt that starts with a semaphore change. An etcd lease measures it.
 #[derive(Clone, Copy)]
 enum Timer {
     Settle(Duration),
     Halt(Duration),
 }
 
-/// What an edit makes of a semaphore: the new value, and what the history says of it.
+/// A semaphore's new value, and the history entry that describes the change.
 type Edited = (Slots, Entry);
 
 impl EtcdStore {
-    /// A store reached by `access`, under `prefix`. Does not connect yet.
+    /// Creates a store whose etcd keys start with `prefix`. Does not connect yet.
     #[must_use]
     pub fn new(access: &Access, prefix: &str) -> Self {
         let timing = Timing {
@@ -148,29 +150,28 @@ impl EtcdStore {
         }
     }
 
-    /// The same store with another life span for tickets of waiters that fell silent. etcd itself
-    /// grants nothing below two seconds or so.
+    /// Sets how long a waiter's ticket survives without renewal. etcd grants no lease shorter than
+    /// about two seconds.
     #[must_use]
     pub fn with_ticket_lease(mut self, lease: Duration) -> Self {
         self.timing.ticket_lease = lease;
         self
     }
 
-    /// The same store, which calls a node silent after another time.
+    /// Sets how long a node counts as alive after its last heartbeat.
     #[must_use]
     pub fn with_alive_lease(mut self, lease: Duration) -> Self {
         self.timing.alive_lease = lease;
         self
     }
 
-    /// The same store, whose waiters pass by up to so many overdue holders (see [`Slots::admit`]).
+    /// Lets waiters ignore up to `max_overdue` overdue slot holders (see [`Slots::admit`]).
     #[must_use]
     pub(crate) fn with_quarantine(mut self, most: u32) -> Self {
         self.quarantine = most;
         self
     }
 
-    /// See [`super::SlotStore::leave`].
     pub(super) async fn leave(
         &self,
         groups: &[String],
@@ -196,15 +197,15 @@ impl EtcdStore {
                 return Ok(held.into_values().flatten().max());
             }
             match self.pool.txn(Call::Write, Txn::new().when(seen).and_then(deletes)).await {
-                // Gone, renewed or admitted meanwhile, or in doubt: read back.
+                // Read again after success, conflict or an unknown outcome: meanwhile the ticket
+                // may have expired, been renewed or been admitted.
                 Ok(_) | Err(Failure { kind: Kind::Unknown, .. }) => {}
                 Err(failure) => return Err(failure.into()),
             }
         }
-        Err(StoreError::Unreachable { what: format!("the tickets of {node} never rest") })
+        Err(StoreError::Unreachable { what: format!("cannot remove the queue tickets of {node}: too many conflicting or unconfirmed writes") })
     }
 
-    /// See [`super::SlotStore::held`].
     pub(super) async fn held(
         &self,
         groups: &[String],
@@ -216,7 +217,8 @@ impl EtcdStore {
         Ok(all.and_then(|tokens| tokens.into_iter().max()))
     }
 
-    /// The token of our slot in each group; `None` in those where we hold none.
+    /// Returns the node's fencing token for each group, or `None` for groups in which it holds no
+    /// slot.
     async fn tokens(
         &self,
         groups: &[String],
@@ -237,7 +239,6 @@ impl EtcdStore {
         .collect()
     }
 
-    /// See [`super::SlotStore::release`].
     pub(super) async fn release(
         &self,
         groups: &[String],
@@ -253,7 +254,8 @@ impl EtcdStore {
         };
         let timed = Some(Timer::Settle(settle));
         if let Some(seen) = self.admitted.take(&self.keys, groups, node, nonce) {
-            // Often nothing has changed since. Whatever came of it, the next read tells.
+            // Fast path: the semaphores are often unchanged since our admission. On any failure,
+            // fall back to reading them first.
             let tried = self.try_change(&seen, remove, timed).await;
             if tried.is_ok_and(|outcome| matches!(outcome, Changed::Yes)) {
                 return Ok(());
@@ -262,7 +264,6 @@ impl EtcdStore {
         self.change(groups, remove, timed).await
     }
 
-    /// See [`super::SlotStore::view`].
     pub(super) async fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
         let (mut views, mut revision) = (Views::new(), 0);
         for some in groups.chunks(AT_ONCE) {
@@ -271,7 +272,8 @@ impl EtcdStore {
         Ok(views)
     }
 
-    /// Some groups as they were at `revision`; where that is 0 it becomes that of now.
+    /// Reads a batch of groups at `revision`. If `revision` is 0, reads the current state and sets
+    /// `revision` accordingly.
     async fn view_some(&self, groups: &[String], revision: &mut i64) -> Result<Views, StoreError> {
         let then = GetOptions::new().with_revision(*revision);
         let in_order = then.clone().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend);
@@ -311,10 +313,9 @@ impl EtcdStore {
         .collect()
     }
 
-    /// See [`super::SlotStore::groups`].
     pub(super) async fn groups(&self) -> Result<Vec<String>, StoreError> {
         let prefix = self.keys.groups();
-        // '0' follows '/'.
+        // '0' is the byte after '/', so this is the first key past the directory.
         let past = |folder: &str| format!("{}0", folder.trim_end_matches('/'));
         let names = GetOptions::new().with_keys_only().with_range(past(&prefix)).with_limit(PAGE);
         let (mut groups, mut from) = (BTreeSet::new(), prefix.clone());
@@ -333,7 +334,6 @@ impl EtcdStore {
         }
     }
 
-    /// See [`super::SlotStore::admin`].
     pub(super) async fn admin(
         &self,
         group: &str,
@@ -350,7 +350,6 @@ impl EtcdStore {
         self.view(&groups).await?.remove(group).ok_or_else(|| look::incomplete(group))
     }
 
-    /// See [`super::SlotStore::history`].
     pub(super) async fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
         let found = self.pool.all(&self.keys.history(group), PAGE, GetOptions::new()).await?;
         let now = clock::wall();
@@ -358,10 +357,11 @@ impl EtcdStore {
         Ok(entries.filter(|entry| ledger::is_kept(entry, now)).collect())
     }
 
-    /// Makes `edit` to the semaphores of `groups`, in one transaction; no write when it changes
-    /// none. `timed` starts in each changed group.
-    /// Races are run again, and after an unknown outcome the values are read back: every edit made
-    /// here may be made twice.
+    /// Applies `edit` to the semaphores of `groups` in one transaction, and starts `timer` in each
+    /// changed group. Writes nothing if `edit` changes nothing.
+    ///
+    /// After a conflict or an unknown outcome, the values are read and edited again, so `edit` must
+    /// be idempotent.
     async fn change(
         &self,
         groups: &[String],
@@ -379,10 +379,11 @@ impl EtcdStore {
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable { what: format!("{} never rest", groups.join(", ")) })
+        Err(StoreError::Unreachable { what: format!("cannot update the lock of {}: too many conflicting writes", groups.join(", ")) })
     }
 
-    /// Makes `edit` to what was `seen`, unless it changes nothing or that has changed since.
+    /// Applies `edit` to `snapshot` and writes the result, unless the edit changes nothing or the
+    /// stored semaphores have changed since the snapshot.
     async fn try_change(
         &self,
         seen: &Seen,
@@ -436,7 +437,8 @@ impl EtcdStore {
         })
     }
 
-    /// Puts the edits where `seen` was, the holders' keys and the history along with them.
+    /// Writes the edited semaphores with their holder keys and history entries, in one transaction
+    /// that fails if they have changed since `snapshot`.
     async fn swap(
         &self,
         seen: &Seen,

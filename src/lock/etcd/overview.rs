@@ -1,4 +1,5 @@
-//! The records of a whole fleet: those that agents write, and those that hubs keep for their clients.
+//! Reads and writes the records behind the fleet overview in etcd: those that agents publish, and
+//! those that hubs store for their clients.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::{EtcdStore, PAGE, PAGE_OF_RECORDS, client::Call, failure::Kind, ledge
 use crate::error::StoreError;
 
 impl EtcdStore {
-    /// The fleet without its groups.
+    /// Reads all machines of the fleet. The result's lock groups are left empty.
     pub(crate) async fn machines(&self) -> Result<Fleet, StoreError> {
         let (mut fleet, now) = (Fleet::default(), clock::wall());
         let client = |kv: KeyValue| {
@@ -34,7 +35,7 @@ impl EtcdStore {
         let agent = |kv: KeyValue| {
             let node = String::from_utf8_lossy(kv.key().get(prefix.len()..).unwrap_or_default())
                 .into_owned();
-            // Its lease had run out before anybody could count.
+            // The heartbeat lease had to expire before a scan could start counting, so add its TTL.
             let silence = || {
                 self.timing
                     .alive_lease
@@ -89,7 +90,7 @@ impl EtcdStore {
         self.value(&self.keys.client(node)).await
     }
 
-    /// A value that is only shown to people: one that cannot be read counts as absent.
+    /// Reads a JSON value that is only used for display. An unparsable value counts as absent.
     pub(super) async fn value<T: DeserializeOwned>(
         &self,
         key: &str,

@@ -1,4 +1,4 @@
-//! On which machine a member runs.
+//! Determines from its URLs whether an etcd member runs on this machine.
 
 use std::{
     collections::BTreeMap,
@@ -11,25 +11,22 @@ use futures_util::future::join_all;
 use lockkeeper_core::lock::quorum::Place;
 use tokio::time::timeout;
 
-/// Where a URL leads, seen from this machine.
+/// The machine that a URL points to, as seen from this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Spot {
-    /// To this machine.
     Own,
-    /// To whatever machine it is used on: it says nothing about where a member runs until that
-    /// member answers there.
+    /// A loopback address. It reveals where an etcd member runs only if that member responds there.
     Loopback,
-    /// To another machine.
     Other,
-    /// Its host cannot be resolved.
+    /// The URL's host name cannot be resolved.
     Unknown,
 }
 
-/// Where every URL of the cluster leads.
+/// The resolved target of every URL of the etcd cluster.
 pub(super) struct Spots<'a>(BTreeMap<&'a str, Spot>);
 
 impl<'a> Spots<'a> {
-    /// Looks at the URLs of `members` and at the configured `endpoints`.
+    /// Resolves the URLs of `members` and the configured `endpoints`.
     pub(super) async fn of(
         own: &[IpAddr],
         members: &'a [Member],
@@ -40,7 +37,7 @@ impl<'a> Spots<'a> {
         Self(join_all(spots).await.into_iter().collect())
     }
 
-    /// Where `member` runs, which answered at the URLs `heard`.
+    /// Determines where an etcd member runs, given the URLs at which it has responded.
     pub(super) fn place(&self, member: &Member, heard: &[&str]) -> Place {
         let advertised: Vec<(&str, &Spot)> =
             urls(member).map(|url| (url, self.spot(url))).collect();
@@ -66,7 +63,7 @@ fn judge(advertised: &[(&str, &Spot)], heard: &[&Spot]) -> Place {
         return Place::Elsewhere;
     }
     if let Some((url, _)) = advertised.iter().find(|(_, spot)| **spot == Spot::Unknown) {
-        return Place::Unknown(format!("the host of {url} is not known here"));
+        return Place::Unknown(format!("cannot resolve the host name in {url}"));
     }
     if leads_to(Spot::Other) {
         return Place::Elsewhere;
@@ -74,7 +71,7 @@ fn judge(advertised: &[(&str, &Spot)], heard: &[&Spot]) -> Place {
     Place::Unknown("it advertises only loopback addresses and does not answer there".to_owned())
 }
 
-/// Where `url` leads.
+/// Determines which machine `url` points to, given this machine's `own` addresses.
 pub(super) async fn spot(url: &str, own: &[IpAddr]) -> Spot {
     let host = host(url);
     if let Ok(address) = host.parse::<IpAddr>() {
@@ -89,13 +86,13 @@ pub(super) async fn spot(url: &str, own: &[IpAddr]) -> Spot {
     }
     let found = timeout(DEADLINE, tokio::net::lookup_host((host, 0))).await;
     let Ok(Ok(found)) = found else { return Spot::Unknown };
-    // A machine's own name often leads to its loopback (Debian writes 127.0.1.1 into /etc/hosts).
+    // A machine's own name often resolves to loopback (Debian writes 127.0.1.1 into `/etc/hosts`).
     let ours = |address: IpAddr| own.contains(&address) || address.is_loopback();
     if found.map(|socket| socket.ip()).any(ours) { Spot::Own } else { Spot::Other }
 }
 
-/// The addresses that lead to whatever machine uses them. Others of 127.0.0.0/8 are given on purpose,
-/// to play several machines on one.
+/// Returns whether `address` refers to the local host on every machine. Other addresses in
+/// 127.0.0.0/8 do not count: they are assigned on purpose, to simulate several machines on one.
 fn anywhere(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
@@ -105,7 +102,7 @@ fn anywhere(address: IpAddr) -> bool {
     }
 }
 
-/// The host in `http://host:port/…`, `https://[2001:db8::1]:2379`.
+/// Extracts the host from a URL such as `http://host:port/…` or `https://[2001:db8::1]:2379`.
 fn host(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or_default();
@@ -115,7 +112,7 @@ fn host(url: &str) -> &str {
     }
 }
 
-/// A member that does not say how it is within this is not well.
+/// An etcd member that does not report its status within this time counts as unhealthy.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -158,18 +155,18 @@ mod tests {
     fn a_member_is_here_if_its_address_is_or_if_it_answers_on_loopback() {
         use Spot::{Loopback, Other, Own, Unknown};
         let unknown = |why: &str| Place::Unknown(why.to_owned());
-        let no_host = unknown("the host of u is not known here");
+        let no_host = unknown("cannot resolve the host name in u");
         let only_loopback =
             unknown("it advertises only loopback addresses and does not answer there");
         let table: [(&[Spot], &[Spot], Place); 10] = [
             (&[Own, Other], &[], Place::Here),
             (&[Unknown, Own], &[], Place::Here),
             (&[Loopback], &[Loopback], Place::Here),
-            // A container with an address of its own, its port published on this machine.
+            // A container with its own address, whose port is published on this machine.
             (&[Other], &[Loopback], Place::Here),
             (&[Other, Other], &[Other], Place::Elsewhere),
             (&[Other, Loopback], &[], Place::Elsewhere),
-            // It said so itself, from there.
+            // A response from another machine outweighs the advertised URLs.
             (&[Loopback, Unknown], &[Other], Place::Elsewhere),
             (&[Other, Unknown], &[], no_host),
             (&[Loopback, Loopback], &[], only_loopback.clone()),

@@ -1,7 +1,8 @@
-//! One poll: a look, and at most the writes that join the queue or take a slot.
+//! Serves one poll for a lock slot in etcd: reads the group, then joins the queue or takes a slot
+//! if possible.
 //!
-//! A ticket hangs on a lease of its own, which each poll renews: that is no write. So nothing has to
-//! be remembered between polls, and any process may serve the next one.
+//! Each ticket has its own lease, which every poll renews without a write. No state is kept between
+//! polls, so any process can serve the next one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,22 +25,22 @@ use super::{
 };
 use crate::{error::StoreError, poll::Polled};
 
-/// Tickets before one's own are counted up to here.
+/// The tickets ahead of a polling client are counted up to this number.
 const COUNTED: i64 = 1000;
 
-/// What became of one try.
+/// The result of one step within a poll for a lock slot.
 enum Tried {
-    /// The poll is done.
+    /// The poll is complete and has this result.
     Done(Polled),
-    /// Things are as this look shows them.
+    /// Continue with this fresh snapshot of the lock group.
     Look(Look),
-    /// Somebody was faster: look again after a pause.
+    /// Another client wrote first: back off, then read the lock group again.
     Lost,
-    /// Look again.
+    /// The snapshot is outdated: read the lock group again at once.
     Stale,
 }
 
-/// A claim that polls.
+/// The state of one poll for a lock slot.
 struct Poller<'a> {
     store: &'a EtcdStore,
     groups: &'a [String; 1],
@@ -49,7 +50,6 @@ struct Poller<'a> {
 }
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::poll`].
     pub(crate) async fn poll(
         &self,
         group: &str,
@@ -69,17 +69,18 @@ impl EtcdStore {
                 Ok(Tried::Look(look)) => known = Some(look),
                 Ok(Tried::Lost) => backoff.pause().await,
                 Ok(Tried::Stale) => {}
-                // A write may have happened: read back, as often as that may help.
+                // The write may have been committed, so read the state again, a limited number of
+                // times.
                 Err(StoreError::Unreachable { .. }) if doubts < DOUBTS => doubts += 1,
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable { what: format!("{group} never rests") })
+        Err(StoreError::Unreachable { what: format!("cannot update the lock of {group}: too many conflicting writes") })
     }
 }
 
 impl Poller<'_> {
-    /// Does what this look asks for.
+    /// Performs the next step that the snapshot calls for.
     async fn go_on(&self, look: &Look) -> Result<Tried, StoreError> {
         let group = look.groups.get(self.group()).ok_or_else(|| look::incomplete(self.group()))?;
         let lease = group.own.as_ref().map(|own| own.lease);
@@ -88,7 +89,8 @@ impl Poller<'_> {
         match look.step(waiting) {
             Step::Held(token) => {
                 if group.own.is_some() {
-                    // A slot that came late: no ticket of ours may block the queue.
+                    // A delayed admission gave us the slot. Remove our ticket so that it does not
+                    // block the queue.
                     self.store.leave(self.groups, &self.claim.node, &self.claim.nonce).await?;
                 }
                 Ok(Tried::Done(Polled::Granted(token)))
@@ -97,7 +99,7 @@ impl Poller<'_> {
             Step::Join => self.begin(look, group).await,
             Step::Try(next) => self.enter(look, next, Vec::new()).await,
             Step::Wait(_) => self.stay(group).await,
-            // Of several groups, or of another process's lease: a poller has one of each.
+            // These steps need several groups or another process's lease, and a poller has neither.
             Step::GiveBack | Step::Requeue | Step::Adopt => Ok(Tried::Stale),
         }
     }
@@ -106,7 +108,8 @@ impl Poller<'_> {
         &self.groups[0]
     }
 
-    /// Without a ticket: takes a slot where nobody waits and one is free, else joins the queue.
+    /// Handles a claim without a ticket: takes a free slot if the queue is empty, and otherwise
+    /// joins the queue.
     async fn begin(&self, look: &Look, group: &GroupLook) -> Result<Tried, StoreError> {
         self.store.fence(self.group(), &self.claim.node).await?;
         let free = group.effective().admit(self.claim, self.store.quarantine);
@@ -127,7 +130,7 @@ impl Poller<'_> {
         }
     }
 
-    /// Takes a slot, unless somebody was faster.
+    /// Takes a lock slot, unless another client has changed the group since the snapshot.
     async fn enter(
         &self,
         look: &Look,
@@ -150,7 +153,7 @@ impl Poller<'_> {
         }
     }
 
-    /// Puts our ticket at the end of the queue, unless there is one.
+    /// Appends our ticket to the queue, unless we already have one.
     async fn join(&self) -> Result<Tried, StoreError> {
         let key = self.store.keys.ticket(self.group(), &self.claim.node);
         let lease = self.store.pool.grant(self.ttl).await?;
@@ -172,7 +175,7 @@ impl Poller<'_> {
         Ok(Tried::Stale)
     }
 
-    /// With a ticket, and not in turn: keeps it.
+    /// Renews the ticket of a claim that has to keep waiting, and reports its queue position.
     async fn stay(&self, group: &GroupLook) -> Result<Tried, StoreError> {
         let Some(own) = &group.own else { return Ok(Tried::Stale) };
         let (kept, ahead) = tokio::join!(
@@ -188,7 +191,7 @@ impl Poller<'_> {
         Ok(Tried::Done(Polled::Waiting { ahead: ahead?, view }))
     }
 
-    /// How many are before a ticket of this revision.
+    /// Counts the tickets that are ahead of the ticket created at revision `create`.
     async fn ahead(&self, any: bool, create: i64) -> Result<u64, StoreError> {
         if !any {
             return Ok(0);

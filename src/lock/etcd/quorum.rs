@@ -1,10 +1,12 @@
-//! What etcd's own quorum asks of a machine that carries one of its members.
+//! Protects etcd's quorum when a machine that hosts an etcd member reboots: assesses the risk, and
+//! transfers leadership beforehand.
 
 use std::{net::IpAddr, time::Duration};
 
 use etcd_client::ResponseHeader;
 use lockkeeper_core::{
     lock::quorum::{Aside, Cluster, Member, PlaceUnknown, Unhealthy},
+    text::{self, Precision},
     workloads::health::Evidence,
 };
 use tokio::time::{sleep, timeout};
@@ -17,14 +19,14 @@ use super::{
 };
 use crate::error::StoreError;
 
-/// A hand-over of leadership takes this long at most; etcd itself gives it an election's time.
+/// The timeout for moving etcd's leadership to another member. etcd itself allows one election
+/// timeout.
 const HAND_OVER: Duration = Duration::from_secs(10);
-/// Between two looks whether leadership has moved.
+/// The interval between checks of whether etcd's leadership has moved.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Why etcd's members cannot be inspected, are not healthy, or did not move their leadership.
+/// Why the etcd cluster cannot be inspected, is unhealthy, or did not transfer its leadership.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum QuorumError {
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -32,13 +34,13 @@ pub enum QuorumError {
     PlaceUnknown(PlaceUnknown),
     #[error(transparent)]
     Unhealthy(Unhealthy),
-    #[error("leadership of etcd did not move within {HAND_OVER:?}")]
+    #[error("leadership of etcd did not move within {}", text::duration(HAND_OVER, Precision::Exact))]
     Timeout,
-    #[error("etcd member {leader} cannot be asked to hand over: {why}")]
+    #[error("cannot ask etcd member {leader} to transfer its leadership: {why}")]
     LeaderUnreachable { leader: String, why: String },
     #[error(
-        "{url}: this release of etcd lets only its root ask for that; the others elect one of them when \
-         this machine is gone"
+        "{url}: this release of etcd allows only the root user to transfer leadership; the other members will \
+            elect a new leader when this machine goes down"
     )]
     RootOnly { url: String },
 }
@@ -50,12 +52,10 @@ impl From<Failure> for QuorumError {
 }
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::cluster`].
     pub(crate) async fn cluster(&self, own: &[IpAddr]) -> Result<Cluster, QuorumError> {
         Ok(self.members(own).await?)
     }
 
-    /// See [`crate::SlotStore::quorum_risk`].
     pub(crate) async fn quorum_risk(&self, own: &[IpAddr]) -> Evidence {
         match self.cluster(own).await {
             Ok(cluster) => cluster.risk(),
@@ -63,7 +63,6 @@ impl EtcdStore {
         }
     }
 
-    /// See [`crate::SlotStore::step_aside`].
     pub(crate) async fn step_aside(&self, own: &[IpAddr]) -> Result<Aside, QuorumError> {
         let cluster = self.cluster(own).await?;
         let warning = cluster.pause().map(|pause| pause.to_string());
@@ -76,8 +75,8 @@ impl EtcdStore {
     }
 }
 
-/// Has `leader` hand its leadership to `heir`, and waits until it has. Only the leader takes such a
-/// request, so it goes to where that very member answers.
+/// Asks `leader` to transfer its leadership to `successor`, and waits until it has. Only the leader
+/// accepts the request, so it is sent to a URL at which that member responds.
 async fn hand_over(
     pool: &Pool,
     cluster: &Cluster,
@@ -86,7 +85,7 @@ async fn hand_over(
 ) -> Result<(), QuorumError> {
     let endpoints = cluster.endpoints.iter().filter(|endpoint| endpoint.answer == Ok(leader.id));
     let urls = endpoints.map(|endpoint| &endpoint.url).chain(&leader.client_urls);
-    let mut why = "it has no address for clients".to_owned();
+    let mut why = "it advertises no client URL".to_owned();
     for url in urls {
         let is_it = |status: &etcd_client::StatusResponse| {
             status.header().map_or(0, ResponseHeader::member_id) == leader.id
@@ -112,7 +111,7 @@ async fn move_leader(pool: &Pool, url: &str, from: u64, to: u64) -> Result<(), Q
         }
     };
     asked.await.map_err(refused)?;
-    // etcd answers once it sees the other lead; what counts is that it stays so.
+    // etcd responds as soon as it sees the new leader, so confirm that the change has lasted.
     while status_of(pool, url).await?.leader() == from {
         sleep(LOOK).await;
     }

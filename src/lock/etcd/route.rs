@@ -1,4 +1,4 @@
-//! The address that this machine has for the rest of the fleet.
+//! Finds the IP address at which the rest of the fleet can reach this machine.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -11,11 +11,12 @@ use tokio::{
     time::timeout,
 };
 
-/// A name that takes longer to look up is skipped: somebody waits to be told that we are leaving.
+/// An endpoint whose name takes longer to resolve is skipped, because the lookup delays the
+/// announcement that this machine is leaving service.
 const LOOK_UP: Duration = Duration::from_secs(1);
 
-/// The address from which this machine reaches etcd. One that says nothing to others (etcd is on this
-/// machine) is not taken; then it is the machine's first one. `None` where there is none.
+/// Returns the source address that this machine uses to reach etcd. If that is loopback (etcd runs
+/// locally), returns the machine's first address instead, or `None` if it has none.
 pub(super) async fn own_address(endpoints: impl Iterator<Item = &str>) -> Option<String> {
     for url in endpoints {
         let found = timeout(LOOK_UP, towards(url)).await.ok().flatten();
@@ -26,7 +27,7 @@ pub(super) async fn own_address(endpoints: impl Iterator<Item = &str>) -> Option
     Some(node::addresses().ok()?.first()?.to_string())
 }
 
-/// The address as it stands in a URL, so that `:PORT` can follow it.
+/// Wraps an IPv6 address in brackets, as in a URL, so that `:PORT` can be appended.
 pub(super) fn in_url(address: &str) -> String {
     match address.parse::<Ipv6Addr>() {
         Ok(address) => format!("[{address}]"),
@@ -34,7 +35,7 @@ pub(super) fn in_url(address: &str) -> String {
     }
 }
 
-/// The address that packets to `url` go out with. Nothing is sent.
+/// Returns the source address for packets to `url`, without sending any.
 async fn towards(url: &str) -> Option<IpAddr> {
     let to = lookup_host(url.split_once("://")?.1).await.ok()?.next()?;
     let any: SocketAddr = match to {

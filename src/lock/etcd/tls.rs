@@ -1,4 +1,5 @@
-//! What a failed TLS handshake means, in the words of those who can fix it.
+//! Diagnoses failed TLS handshakes with etcd, and describes them so that an administrator can fix
+//! them.
 
 use std::error::Error as StdError;
 use std::io;
@@ -16,7 +17,7 @@ use tokio_rustls::rustls::{
 
 use super::certificates;
 
-/// How long a peer is listened to that has nothing against us.
+/// How long a diagnostic TLS connection waits for the server to report an error.
 const LISTEN: Duration = Duration::from_secs(1);
 
 /// Why a TLS handshake with etcd failed.
@@ -24,11 +25,11 @@ const LISTEN: Duration = Duration::from_secs(1);
 pub(super) enum TlsProblem {
     #[error("it speaks TLS: write https://")]
     Unexpected,
-    #[error("what answers does not speak TLS: is it http://?")]
+    #[error("the server does not speak TLS: should the URL begin with http://?")]
     NotSpoken,
-    #[error("what answers is not etcd (no HTTP/2)")]
+    #[error("the server is not etcd (no HTTP/2)")]
     NoHttp2,
-    #[error("no common way to speak TLS ({0:?})")]
+    #[error("the server's TLS settings are incompatible with ours ({0:?})")]
     Incompatible(PeerIncompatible),
     #[error("{}", theirs(.0))]
     Certificate(CertificateError),
@@ -36,16 +37,18 @@ pub(super) enum TlsProblem {
     Alert { alert: AlertDescription, meaning: &'static str },
 }
 
-/// Why the peer at `url` closed a connection with `config`, if a certificate or TLS itself is the
-/// reason. In TLS 1.3 a server judges our certificate when we take the handshake for done, and the
-/// HTTP/2 below the client library drops what it says then. So listen to it once more, saying
-/// nothing.
+/// Reconnects to `url` to find out whether a certificate or TLS problem made the server close a
+/// connection.
+///
+/// In TLS 1.3, the server checks the client certificate after the client considers the handshake
+/// complete, and the HTTP/2 layer below `etcd_client` discards the resulting alert. This connection
+/// therefore sends nothing and only reads.
 pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<TlsProblem> {
     let error = timeout(LISTEN, listen(url, config)).await.ok()??;
     refusal(&error)
 }
 
-/// Whether the peer at `url` speaks TLS.
+/// Returns whether the server at `url` uses TLS.
 pub(super) async fn is_spoken(url: &str) -> bool {
     let Ok(builder) = certificates::builder() else { return false };
     let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
@@ -53,7 +56,8 @@ pub(super) async fn is_spoken(url: &str) -> bool {
     matches!(of_rustls(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
 }
 
-/// What ends a connection on which nothing is said after the handshake.
+/// Makes a TLS handshake, then reads without sending. Returns the error that ends the connection,
+/// if any.
 async fn listen(url: &str, mut config: ClientConfig) -> Option<io::Error> {
     config.alpn_protocols = vec![b"h2".to_vec()];
     let authority = url.split("://").nth(1)?.split('/').next()?;
@@ -67,8 +71,8 @@ async fn listen(url: &str, mut config: ClientConfig) -> Option<io::Error> {
     }
 }
 
-/// What is wrong with a certificate or with who speaks TLS, if `error` says that. Then nothing of
-/// what was asked has been done: the peer never came to read it.
+/// Returns the certificate or protocol problem that `error` describes, if any. After such an error
+/// the request has had no effect, because the server never read it.
 pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
     match of_rustls(error)? {
         Error::InvalidCertificate(why) => Some(TlsProblem::Certificate(why.clone())),
@@ -82,7 +86,8 @@ pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
     }
 }
 
-/// TLS errors travel inside I/O errors, which do not name them as their source.
+/// Extracts the rustls error from `error`. An I/O error can wrap one without exposing it as its
+/// `source`.
 fn of_rustls<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     error.downcast_ref().or_else(|| inner?.downcast_ref())
@@ -106,11 +111,12 @@ fn theirs(why: &CertificateError) -> String {
         CertificateError::NotValidForName => {
             "its certificate is not for the name in this endpoint".into()
         }
-        other => format!("its certificate is not good ({other})"),
+        other => format!("its certificate is not valid ({other})"),
     }
 }
 
-/// An alert about certificates can only come before the peer has read anything of ours.
+/// Interprets a TLS alert from the server. An alert about certificates can only arrive before the
+/// server has read our request.
 fn ours(alert: AlertDescription) -> Option<TlsProblem> {
     let why = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
@@ -126,7 +132,7 @@ fn ours(alert: AlertDescription) -> Option<TlsProblem> {
             "it does not accept our client certificate (expired? another CA? none given?)"
         }
         AlertDescription::HandshakeFailure | AlertDescription::ProtocolVersion => {
-            "no common way to speak TLS"
+            "the server's TLS settings are incompatible with ours"
         }
         _ => return None,
     };

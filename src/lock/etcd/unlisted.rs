@@ -1,6 +1,8 @@
-//! The cluster where etcd does not tell who its members are: what answers at the endpoints.
+//! Infers the etcd cluster's members from the configured endpoints when etcd withholds the member
+//! list.
 //!
-//! One release of each series tells only its root, and without a quorum nobody who has to give a password.
+//! One release of each etcd series shows the list only to the root user. Without a quorum, no
+//! client that has to log in with a password can get it.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -15,8 +17,8 @@ use super::{
 };
 
 impl EtcdStore {
-    /// The members at the endpoints. `refused`: why there is no list; that is also what is said when none
-    /// of them answers.
+    /// Builds the cluster state from the members that respond at the endpoints. `list_error` is why
+    /// the member list is unavailable; it is returned if no endpoint responds.
     pub(super) async fn unlisted(
         &self,
         own: &[IpAddr],
@@ -56,7 +58,8 @@ impl EtcdStore {
     }
 }
 
-/// Where a member on this machine would answer, if it uses a port that the endpoints have.
+/// Returns the URLs at which an etcd member on this machine would respond, if it uses the same
+/// scheme and port as a configured endpoint.
 fn doors(own: &[IpAddr], endpoints: &[&str]) -> BTreeSet<String> {
     let loopback: [IpAddr; 1] = [std::net::Ipv4Addr::LOCALHOST.into()];
     let ways = endpoints.iter().filter_map(|url| {
@@ -77,7 +80,8 @@ fn id(answers: &Answers, url: &str) -> Option<u64> {
     Some(answers.get(url)?.as_ref().ok()?.who?.1)
 }
 
-/// Finds a member on this machine that is no endpoint, or one by another way.
+/// Searches `local_urls` for an etcd member on this machine that is not an endpoint, or is an
+/// endpoint under another address, and records it in `members`.
 fn look_behind(doors: &BTreeSet<String>, answers: &Answers, members: &mut Vec<Member>) {
     let ours: BTreeSet<u64> = members
         .iter()
@@ -97,7 +101,7 @@ fn look_behind(doors: &BTreeSet<String>, answers: &Answers, members: &mut Vec<Me
                 }
                 return;
             }
-            Some(Ok(_)) => unknown = Some((url, format!("{url}: it does not say who it is"))),
+            Some(Ok(_)) => unknown = Some((url, format!("{url}: the member does not reveal its id"))),
             Some(Err(failure)) if !failure.is_silence() => {
                 unknown = Some((url, failure.what.clone()));
             }
@@ -111,7 +115,7 @@ fn place(spot: &Spot, url: &str) -> Place {
     match spot {
         Spot::Own | Spot::Loopback => Place::Here,
         Spot::Other => Place::Elsewhere,
-        Spot::Unknown => Place::Unknown(format!("the host of {url} is not known here")),
+        Spot::Unknown => Place::Unknown(format!("cannot resolve the host name in {url}")),
     }
 }
 
@@ -121,7 +125,7 @@ fn member(url: &str, answers: &Answers, place: Place) -> Member {
         Some(Err(failure)) => {
             Err(Unheard { silent: failure.is_silence(), why: failure.what.clone() })
         }
-        None => Err(Unheard::unknown("not asked")),
+        None => Err(Unheard::unknown("not queried")),
     };
     Member {
         id: id(answers, url).unwrap_or(0),

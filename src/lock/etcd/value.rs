@@ -1,4 +1,4 @@
-//! Values as they are written to etcd and read from it.
+//! The semaphore snapshot on which changes are based, and the JSON encoding of values for etcd.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,15 @@ use super::{
     halt_leases::HaltLeases,
 };
 
-/// The semaphores of some groups, as they count, at one revision.
+/// The semaphores of several lock groups at one etcd revision, without their expired halts.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub(super) revision: i64,
-    /// With the revision of each one's last change.
+    /// Each group's semaphore and its modification revision.
     pub(super) groups: BTreeMap<String, (Slots, i64)>,
-    /// The leases of their halts; empty if the change cannot affect a halt.
+    /// The leases of the groups' timed halts; empty if the change cannot affect a halt.
     pub(super) halt_leases: HaltLeases,
-    /// What else must still be so when they are changed.
+    /// Further conditions for the transaction that changes the semaphores.
     pub(super) also: Vec<Compare>,
 }
 

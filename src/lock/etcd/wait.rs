@@ -1,7 +1,8 @@
-//! Waiting in the queue, and getting a slot of every group.
+//! Acquires lock slots in etcd: joins the queues, waits on a watch, and takes a slot in every group
+//! at once.
 //!
-//! Safety comes from the transaction that admits us, fairness from the queue: tickets are ordered by
-//! the revision that created them, so whoever once was the head stays it while its ticket lives.
+//! The admission transaction provides safety, and the queue provides fairness. Tickets are ordered
+//! by create revision, so the head of a queue stays the head for as long as its ticket exists.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,19 +35,19 @@ use crate::{
     stored::{Token, dated},
 };
 
-/// What ended a step of the wait.
+/// Why a waiter for a lock slot woke up.
 enum Woken {
-    /// The look as it is now.
+    /// Watch events arrived, and this is the updated snapshot.
     Look(Box<Look>),
-    /// Look again.
+    /// The snapshot may be outdated and must be read again.
     Stale,
-    /// Look again: it may be our turn.
+    /// It may be our turn now, so the snapshot must be read again.
     Next,
-    /// Our ticket is gone with its lease.
+    /// The lease of our queue ticket has expired.
     Dropped,
 }
 
-/// One claim on its way through the queue.
+/// The state of one claim while it waits in the queues for its lock slots.
 struct Waiter<'a, F> {
     store: &'a EtcdStore,
     groups: &'a [String],
@@ -55,17 +56,16 @@ struct Waiter<'a, F> {
     seen: F,
     told: Option<Views>,
     lease: Option<i64>,
-    /// Tickets under our lease may be on their way: the outcome of putting them is unknown.
+    /// A write of our tickets had an unknown outcome, so it may still commit under our lease.
     in_doubt: bool,
     renew_at: Instant,
-    /// Revision of our tickets, as far as we know.
+    /// The create revision of our tickets, if known.
     create: Option<i64>,
-    /// Where those stand, by group, as far as we know.
+    /// How to find our predecessor in each group's queue, where that is already known.
     lines: BTreeMap<String, Line>,
 }
 
 impl EtcdStore {
-    /// See [`crate::SlotStore::acquire`].
     pub(crate) async fn acquire<F>(
         &self,
         groups: &[String],
@@ -104,12 +104,12 @@ impl EtcdStore {
 }
 
 impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
-    /// From wherever we are to the slots, or to the first trouble with the store.
+    /// Drives the claim from its current state until it holds the slots or the store fails.
     async fn run(&mut self, backoff: &mut Backoff) -> Result<Token, StoreError> {
         let keys = &self.store.keys;
         let mut conflict = Backoff::conflict();
         let mut watch: Option<Watch> = None;
-        // Nothing of this claim is known to the store yet, in most cases.
+        // A new claim is usually unknown to etcd, so join the queues without reading first.
         let mut look = match self.lease {
             None => self.join(self.first()).await?,
             Some(_) => self.look().await?,
@@ -159,19 +159,20 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         Waiting { claim: self.claim, lease: self.lease, quarantine: self.store.quarantine }
     }
 
-    /// What must hold for tickets without a look before.
+    /// Returns the guards for joining the queues without a prior read: the node must not hold a
+    /// slot yet.
     fn first(&self) -> Vec<Compare> {
         let holder = |group: &String| absent(self.store.keys.holder(group, &self.claim.node));
         self.groups.iter().map(holder).collect()
     }
 
-    /// Puts our tickets at the end of the queues, unless there are any; then, and when not all of
-    /// `also` holds, it is no more than a look.
+    /// Appends our tickets to the queues and returns a fresh snapshot. Only reads if a ticket
+    /// already exists or one of `extra_guards` fails.
     async fn join(&mut self, also: Vec<Compare>) -> Result<Look, StoreError> {
         self.call_back().await?;
         self.forget();
         let store = self.store;
-        // The ledger's is asked for now, so that it is there when it is our turn.
+        // Request the history lease now, so that it is ready when our turn comes.
         let (history, lease) = tokio::join!(store.ledger.lease(&store.pool), self.lease());
         history?;
         let under = PutOptions::new().with_lease(lease?);
@@ -192,8 +193,9 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         self.learn(&reading, &answer).await
     }
 
-    /// Sees to it that tickets on their way cannot arrive any more. They would stand in the queue
-    /// when we have had our turn, and nobody would be there to use them or to take them out.
+    /// Revokes our lease if a ticket write is unconfirmed, so that it cannot commit later.
+    /// Otherwise the tickets could appear after our turn and block the queue, with no waiter to use
+    /// or remove them.
     async fn call_back(&mut self) -> Result<(), Failure> {
         if let Some(lease) = self.lease.filter(|_| self.in_doubt) {
             self.store.pool.revoke(lease).await?;
@@ -203,7 +205,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         Ok(())
     }
 
-    /// Hangs tickets an earlier run of ours left on our own lease. They keep their places.
+    /// Moves tickets that an earlier run of this agent left behind to our lease. They keep their
+    /// queue positions.
     async fn adopt(&mut self, look: &Look) -> Result<Look, StoreError> {
         let keys = &self.store.keys;
         let value = encode(&Ticket::of(self.claim))?;
@@ -219,7 +222,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         self.look().await
     }
 
-    /// Tries to take a slot of every group; fails with a fresh look when somebody was faster.
+    /// Tries to take a lock slot in every group. If another client wrote first, the inner result is
+    /// an error with a fresh snapshot.
     async fn enter(
         &mut self,
         look: &Look,
@@ -245,7 +249,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         self.learn(&again, &answer).await.map(Err)
     }
 
-    /// Reads our groups, and with them who is before us.
+    /// Reads a snapshot of our lock groups, including our predecessor in each queue.
     async fn look(&mut self) -> Result<Look, StoreError> {
         loop {
             let reading = self.reading();
@@ -257,7 +261,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         }
     }
 
-    /// The look in this answer, or another when that does not tell who is before us.
+    /// Returns the snapshot in `response`, or reads a new one if that does not identify our
+    /// predecessors.
     async fn learn(
         &mut self,
         reading: &Reading<'_>,
@@ -269,7 +274,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         }
     }
 
-    /// The look in this answer, which the next one builds on.
+    /// Parses the snapshot in `response`, and remembers our queue positions for the next read.
     fn understand(
         &mut self,
         reading: &Reading<'_>,
@@ -301,7 +306,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         self.groups.iter().map(|group| self.store.keys.ticket(group, &self.claim.node))
     }
 
-    /// Waits until something `on` these keys may let us go on. Keeps our ticket alive meanwhile.
+    /// Waits for a change in the watched key `ranges`, and renews our tickets in the meantime.
     async fn wait(
         &mut self,
         watch: &mut Option<Watch>,
@@ -310,8 +315,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
     ) -> Result<Woken, StoreError> {
         let Some(open) = watch.as_mut().filter(|watch| watch.is_on(on)) else {
             *watch = Some(Watch::on(&self.store.pool, on, watch.take()).await?);
-            // What changed between the look and the watch is not heard of, and what changed while
-            // it was opened may be heard of late.
+            // Read again: the watch misses changes made between the snapshot and its creation, and
+            // may be late to deliver changes made while it was opening.
             return Ok(Woken::Stale);
         };
         let look_again = Instant::now() + self.store.timing.look_again;
@@ -326,8 +331,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         }
     }
 
-    /// Looks again, and listens first to what the head of a queue waits for: if it is our turn, it is
-    /// often not over yet for whoever was before us.
+    /// Reads a new snapshot while opening a watch on the semaphores. When we reach the head of the
+    /// queue, our predecessor often still holds the slot, so that watch is needed next.
     async fn next(&mut self, watch: &mut Option<Watch>) -> Result<Look, StoreError> {
         let slots = |group: &String| self.store.keys.awaited(&Awaited::Slots(group.clone()));
         let on: BTreeSet<Range> = self.groups.iter().map(slots).collect();
@@ -337,7 +342,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         let pool = &self.store.pool;
         let (open, look) = tokio::join!(Watch::on(pool, &on, watch.take()), self.look());
         let (open, look) = (watch.insert(open?), look?);
-        // What changed between the look and the watch is not heard of.
+        // The watch misses changes made between the snapshot and its creation.
         if open.follows(look.revision) { Ok(look) } else { self.look().await }
     }
 
@@ -348,14 +353,14 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
                 Ok(after.map_or(Woken::Next, |look| Woken::Look(Box::new(look))))
             }
             News::Lost(why) => {
-                tracing::debug!(why, "watch lost");
+                tracing::debug!(why, "the etcd watch was lost");
                 *watch = None;
                 Ok(Woken::Stale)
             }
         }
     }
 
-    /// Our lease, granted if need be.
+    /// Returns the lease for our tickets, granting one if necessary.
     async fn lease(&mut self) -> Result<i64, Failure> {
         if let Some(lease) = self.lease {
             return Ok(lease);
@@ -367,7 +372,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         Ok(lease)
     }
 
-    /// Keeps our ticket alive; false when it is too late for that.
+    /// Renews the lease of our tickets. Returns false if it has already expired.
     async fn renew(&mut self) -> Result<bool, Failure> {
         let Some(lease) = self.lease else { return Ok(false) };
         self.renew_at = Instant::now() + self.store.timing.ticket_lease / 3;
@@ -384,7 +389,8 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         }
     }
 
-    /// Writes under our lease; `None` when it turns out to be gone. The next one will be new.
+    /// Commits a transaction that uses our lease. If the lease has expired, returns `None` and
+    /// forgets it, so that a new one is granted.
     async fn write(&mut self, txn: Txn) -> Result<Option<TxnResponse>, Failure> {
         match self.store.pool.txn(Call::Write, txn).await {
             Ok(answer) => Ok(Some(answer)),
@@ -396,13 +402,13 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
         }
     }
 
-    /// No ticket of ours may block a queue.
+    /// Removes our tickets, so that they do not block any queue.
     async fn out(&mut self) -> Result<(), StoreError> {
         self.forget();
         self.store.leave(self.groups, &self.claim.node, &self.claim.nonce).await.map(|_| ())
     }
 
-    /// What was known of our tickets counts for no others.
+    /// Forgets our queue positions, which do not apply to new tickets.
     fn forget(&mut self) {
         self.create = None;
         self.lines.clear();
@@ -417,7 +423,7 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
     }
 }
 
-/// The values of an admission, dated: see [`dated`].
+/// Applies [`with_admission_time`] to the new semaphore of each group.
 pub(super) fn dated_all(
     next: BTreeMap<String, Slots>,
     claim: &Holder,
@@ -426,7 +432,8 @@ pub(super) fn dated_all(
     next.into_iter().map(|(group, slots)| (group, dated(slots, claim, waited))).collect()
 }
 
-/// What must hold, and what to write, for `claim` to be admitted to these groups of a look as `next`.
+/// Builds the guards and writes of the transaction that gives `claim` its lock slots. `next` holds
+/// the new semaphores, computed from `snapshot`.
 pub(super) async fn admission(
     store: &EtcdStore,
     look: &Look,
@@ -446,7 +453,8 @@ pub(super) async fn admission(
             absent(keys.settle(group)),
             Compare::create_revision(ticket.as_str(), CompareOp::Equal, create),
         ]);
-        // One that seems to be over may be one whose time was not heard of.
+        // A halt that seems to have expired may still be active, if the watch has not yet delivered
+        // its key.
         guards.extend(seen.slots.halt.is_some().then(|| absent(keys.halt(group))));
         let stamp = look.revision.max(seen.revision);
         admit.extend([
@@ -455,7 +463,7 @@ pub(super) async fn admission(
             TxnOp::delete(ticket, None),
             ledger::put(keys.entry(group, stamp), &entry, history)?,
         ]);
-        // Tells whoever is next that it is the first now.
+        // Lets the next waiter know that it is now the head of the queue.
         admit
             .extend((create > 0).then(|| TxnOp::put(keys.served(group), create.to_string(), None)));
     }

@@ -1,4 +1,4 @@
-//! A watch on a few keys, over one stream.
+//! An etcd watch on several key ranges that share one stream.
 
 use std::collections::BTreeSet;
 
@@ -15,36 +15,38 @@ use super::keys::Range;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) key: String,
-    /// The new value; `None` when the key was deleted.
+    /// The key's new value, or `None` if the key was deleted.
     pub(super) value: Option<Vec<u8>>,
-    /// Revision of the change.
     pub(super) revision: i64,
 }
 
-/// What a watch brings.
+/// An event from an etcd watch.
 #[derive(Debug)]
 pub(super) enum News {
     Changes(Vec<Change>),
-    /// The watch is over (compaction, no leader, connection): read again, and watch again.
+    /// The watch has ended (compaction, no leader, lost connection). The caller must open a new one
+    /// and read the keys again.
     Lost(String),
 }
 
-/// Ranges a stream may carry, with those that are of no interest any more.
+/// The maximum number of key ranges on one watch stream, including those that are no longer needed.
 const MOST_RANGES: usize = 64;
 
-/// An open watch. Changes made after it was opened are seen; what was before must be read, and read
-/// *after* opening: etcd serves a watch that starts at a past revision only every 100 ms, so ours
-/// start at the present one, and one that changes while it is opened is past already.
+/// An open etcd watch, which delivers the changes made after it was opened.
+///
+/// Earlier state must be read *after* opening the watch. etcd serves a watch that starts at a past
+/// revision only every 100 ms, so ours start at the current one; a revision that changes while the
+/// watch is opening already counts as past.
 pub(super) struct Watch {
     ranges: BTreeSet<Range>,
     stream: WatchStream,
-    /// The newest revision that one of its ranges began after.
+    /// The latest revision at which one of the ranges started to be watched.
     since: i64,
 }
 
 impl Watch {
-    /// Returns when etcd watches all of `ranges`, over the stream of an `earlier` watch if there is
-    /// one.
+    /// Opens a watch on `ranges` and waits until etcd confirms it. Reuses the stream of an
+    /// `earlier` watch if possible.
     pub(super) async fn on(
         pool: &Pool,
         ranges: &BTreeSet<Range>,
@@ -53,8 +55,8 @@ impl Watch {
         if let Some(mut watch) = earlier.filter(|watch| watch.has_room_for(ranges)) {
             match timeout(pool.timeout(), watch.extend(ranges)).await {
                 Ok(Ok(())) => return Ok(watch),
-                Ok(Err(error)) => tracing::debug!(%error, "watch lost"),
-                Err(_late) => tracing::debug!("the watch is silent"),
+                Ok(Err(error)) => tracing::debug!(%error, "the etcd watch was lost"),
+                Err(_late) => tracing::debug!("the etcd watch does not respond"),
             }
         }
         pool.call(Call::Read, |client| create(client, ranges.clone())).await
@@ -64,7 +66,7 @@ impl Watch {
         self.ranges.is_superset(ranges)
     }
 
-    /// Whether it brings everything that changed after `revision`.
+    /// Returns whether the watch delivers every change made after `revision`.
     pub(super) fn follows(&self, revision: i64) -> bool {
         self.since <= revision
     }
@@ -83,7 +85,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Returns when so many more ranges are watched. What else comes meanwhile is not kept.
+    /// Waits until etcd confirms `count` more watched ranges. Discards events that arrive in the
+    /// meantime.
     async fn begun(&mut self, wanted: usize) -> Result<(), Error> {
         let mut created = 0;
         while created < wanted {
@@ -103,7 +106,7 @@ impl Watch {
         Ok(())
     }
 
-    /// The next changes. May be dropped while it waits.
+    /// Waits for the next watch event. Cancel-safe.
     pub(super) async fn next(&mut self) -> News {
         loop {
             match self.stream.message().await {

@@ -1,5 +1,5 @@
-//! One request to a FleetLock server, and what its answer means. Servers differ; see
-//! `docs/fleet-lock.md`.
+//! Sends HTTP requests to a FleetLock server and interprets the responses. `docs/fleet-lock.md`
+//! describes how the servers differ.
 
 use std::{
     path::PathBuf,
@@ -26,55 +26,58 @@ use super::wire::{
 };
 use crate::{error::StoreError, stored::Token};
 
-/// More of an error's body than this is not read.
+/// The number of bytes that are read from the response to a lock or unlock request, or from any
+/// error response.
 const LONGEST_BODY: usize = 64 * 1024;
-/// More of a group or a fleet than this is not read: some ten thousand machines.
+/// The size limit for the hub's description of a group or fleet; enough for tens of thousands of
+/// machines.
 const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
-/// More of it than this is not shown.
+/// Text from the server is truncated to this length in messages.
 const LONGEST_TEXT: usize = 300;
 
-/// What is asked.
+/// The two operations of the FleetLock protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
-    /// A slot.
     Lock,
-    /// To take it back.
     Unlock,
 }
 
-/// Who asks. Servers that do not tell installations apart know the id alone.
+/// Identifies the client in a FleetLock request. Servers that do not distinguish installations use
+/// only the id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller {
     pub(super) id: String,
-    /// As in [`lockkeeper_core::lock::semaphore::Holder::nonce`].
+    /// Distinguishes machines that share an id; see
+    /// [`lockkeeper_core::lock::semaphore::Holder::nonce`].
     pub(super) nonce: String,
-    /// Host name, where it matters.
+    /// The client's host name; empty in requests that do not need it.
     pub(super) name: String,
 }
 
-/// Why a request was not granted.
+/// Why a FleetLock request was not granted.
 #[derive(Debug)]
 pub(super) enum Refused {
-    /// Not now: ask again.
+    /// No slot is available now; the client should retry later.
     Busy {
-        /// What the server said.
+        /// The error body that the server sent.
         problem: Box<Problem>,
-        /// When it wants to be asked again.
+        /// The delay from the server's `Retry-After` header.
         retry_after: Option<Duration>,
     },
-    /// Somebody else uses our id: the server's words, and with our hub the group.
+    /// Another machine uses our id. Holds the server's error body, which includes the group's state
+    /// if the server is lockkeeper-hub.
     Duplicate(Box<Problem>),
-    /// It cannot be determined, or asking again is vain.
+    /// The request's outcome is unknown, or retrying would not help.
     Failed(StoreError),
 }
 
-/// The way to a server. Clones share it.
+/// The HTTP client for one FleetLock server. Clones share its connections.
 #[derive(Clone, Debug)]
 pub(super) struct Http {
     server: Arc<Server>,
     client: Arc<Mutex<Option<Client>>>,
-    /// Held while a request is under way. Requests of one client must not overtake each other: a
-    /// late lock after an unlock would take a slot that nobody gives back.
+    /// Held while a lock or unlock request is in flight, to keep them in order. A lock request that
+    /// arrived after an unlock would take a slot that is never released.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -87,8 +90,8 @@ impl Http {
         &self.server.url
     }
 
-    /// Asks once. A request that has begun is ended even when this is dropped, and the next one
-    /// waits for that.
+    /// Sends one lock or unlock request. Once started, the request runs to completion even if this
+    /// future is dropped, and the next request waits for it.
     pub(super) async fn post(
         &self,
         verb: Verb,
@@ -115,8 +118,8 @@ impl Http {
         self.understand(answer).await
     }
 
-    /// The group as our hub shows it, after a change if there is one; `None` where the server is
-    /// another, and knows nothing of groups.
+    /// Applies `change`, if any, and returns the group's state from lockkeeper-hub. Returns `None`
+    /// for other servers, which do not support group queries.
     pub(super) async fn group(
         &self,
         group: &str,
@@ -125,7 +128,7 @@ impl Http {
         Ok(self.ask_group(group, change, false).await?.map(|said| said.view))
     }
 
-    /// What happened to the group; `None` as above.
+    /// Returns the group's lock history, or `None` if the server is not lockkeeper-hub.
     pub(super) async fn history(&self, group: &str) -> Result<Option<Vec<Entry>>, StoreError> {
         Ok(self.ask_group(group, None, true).await?.map(|said| said.history))
     }
@@ -136,13 +139,14 @@ impl Http {
         change: Option<Change>,
         history: bool,
     ) -> Result<Option<GroupAnswer>, StoreError> {
-        // No machine is meant, and other servers want some id.
+        // The request concerns no particular machine, but other servers require an id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
         let request = GroupRequest { client_params, change, history };
         self.ask_hub(GROUP, &request).await
     }
 
-    /// A request that only our hub knows; `None` from another server, or from a hub that is too old.
+    /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
+    /// product or a hub that is too old.
     pub(super) async fn ask_hub<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -208,7 +212,7 @@ impl Http {
                 .bearer_auth(http::token(path).map_err(|why| self.unusable(&why.to_string()))?);
         }
         request.send().await.map_err(|error| {
-            // Certificates may have been renewed: read them again next time.
+            // The certificates may have been renewed, so rebuild the client for the next request.
             *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
             self.unreachable(&http::cause(&error))
         })
@@ -233,7 +237,8 @@ impl Http {
         Err(self.sort(status, problem, retry_after))
     }
 
-    /// What a refusal means, whatever server it is of.
+    /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable or
+    /// unusable.
     fn sort(&self, status: StatusCode, problem: Problem, retry_after: Option<Duration>) -> Refused {
         let text = format!("{} {}", status.as_u16(), said(&problem));
         if problem.kind == DUPLICATE {
@@ -251,7 +256,7 @@ impl Http {
         }
     }
 
-    /// The server does not take a slot back.
+    /// Converts an unexpected refusal, such as that of an unlock, into a retryable store error.
     pub(super) fn unwilling(&self, problem: &Problem) -> StoreError {
         StoreError::Unreachable { what: format!("{}: {}", self.server.url, said(problem)) }
     }
@@ -280,12 +285,12 @@ impl Http {
     }
 }
 
-/// A refusal in one line.
+/// Formats the server's error body as one line.
 pub(super) fn said(problem: &Problem) -> String {
     format!("{}: {}", printable(&problem.kind), printable(&problem.value))
 }
 
-/// A body, or as much of it as is wanted.
+/// Reads a response body, and stops once it exceeds `limit` bytes.
 async fn read(answer: &mut reqwest::Response, longest: usize) -> Vec<u8> {
     let mut body = Vec::new();
     while let Ok(Some(bytes)) = answer.chunk().await {
@@ -301,42 +306,42 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// A portal or a catch-all site says 200 to everything. The content type does not tell: small lock servers
-/// send `text/html` by default.
+/// Detects the HTML page that a captive portal or catch-all site returns with status 200. The
+/// content type is no help, because small lock servers send `text/html` by default.
 fn is_web_page(body: &[u8]) -> bool {
     let text = String::from_utf8_lossy(body).to_lowercase();
     text.contains("<!doctype html") || text.contains("<html")
 }
 
-/// What is said of an answer that is not the protocol's.
+/// Builds an error body for an HTTP response that does not follow the FleetLock protocol.
 fn synthetic(status: StatusCode, location: Option<&str>, body: &[u8]) -> Problem {
     let text = String::from_utf8_lossy(body);
     let value = match location {
-        Some(location) => format!("redirected to {location}; write that into the URL"),
+        Some(location) => format!("redirected to {location}; use that address in fleet_lock.url"),
         None if text.trim().is_empty() => status.canonical_reason().unwrap_or("no text").to_owned(),
         None => text.trim().to_owned(),
     };
     Problem { kind: format!("generic_http_{}", status.as_u16()), value, view: None }
 }
 
-/// A text from outside, on one line and not too long.
+/// Reduces untrusted text from the server to one line of limited length.
 fn printable(text: &str) -> String {
     head(text, Replacement::Space, LONGEST_TEXT)
 }
 
-/// Where a server is, and how it is spoken to.
+/// The URL of a FleetLock server, and the credentials and timing for requests to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Base URL, `http://` or `https://`; the protocol's paths come after it.
+    /// The server's base URL (`http://` or `https://`), to which the protocol's paths are appended.
     pub url: String,
-    /// A file with a token that is sent along, read again for each request.
+    /// A file with a bearer token. It is read again for each request.
     pub token_file: Option<PathBuf>,
-    /// PEM file with the authorities that the server's certificate may be of; otherwise the system's.
+    /// PEM file with the CAs to trust for the server's certificate. Defaults to the system's CAs.
     pub ca_file: Option<PathBuf>,
-    /// PEM files with our own certificate and its key.
+    /// PEM files with the client certificate and its private key.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// How long one request may take.
+    /// The timeout for one request to the FleetLock server.
     pub timeout: Duration,
-    /// Time between two polls, where the server does not say when to ask again.
+    /// The delay between polls for a slot, unless the server sends `Retry-After`.
     pub interval: Duration,
 }

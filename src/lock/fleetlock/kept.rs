@@ -1,5 +1,6 @@
-//! The slot that is kept in the place of a halt: a server that cannot halt a group goes on to the next
-//! machine as soon as a slot is free, with the update that has just failed here.
+//! Records on disk that this node keeps its lock slot as a substitute for a halt. Otherwise, a
+//! FleetLock server that cannot halt a group would let the next machine install the update that has
+//! just failed here.
 
 use std::path::PathBuf;
 
@@ -9,15 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::StoreError;
 
-/// The name of the note in the state directory.
+/// The name of the file, in the state directory, which records that this node keeps its slot.
 pub const FILE: &str = "fleet-lock-kept.json";
 const SCHEMA: u32 = 1;
 
-/// Where it is noted, over restarts and reboots, that a slot is kept.
+/// The file which records, across restarts and reboots, that this node keeps its lock slot.
 #[derive(Clone, Debug)]
 pub(super) struct Kept(PathBuf);
 
-/// What is noted: the halt that the server could not take.
+/// The record of a retained lock slot: the halt that the FleetLock server could not apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Note {
     schema: u32,
@@ -30,16 +31,17 @@ impl Kept {
         Self(state_dir.join(FILE))
     }
 
-    /// What is kept of `group`, if anything is.
+    /// Reads the record of a retained slot in `group`, if there is one.
     pub(super) fn of(&self, group: &str) -> Result<Option<Note>, StoreError> {
         let note = state_file::read::<Note>(&self.0, SCHEMA).map_err(|error| {
-            // What cannot be read may be a note: the slot stays where it is.
+            // An unreadable file may still be a valid record, so fail and keep the slot.
             StoreError::Unusable { what: chain(&error) }
         })?;
         Ok(note.filter(|note| note.group == group))
     }
 
-    /// Notes it. The first halt stands: its reason is the one to look into.
+    /// Records that the slot is retained. An existing record is not replaced, because the first
+    /// failure is the one to investigate.
     pub(super) fn keep(&self, group: &str, change: &Change) -> Result<(), StoreError> {
         if self.of(group)?.is_some() {
             return Ok(());
@@ -48,13 +50,13 @@ impl Kept {
         state_file::write(&self.0, &note).map_err(|error| unreachable(&error))
     }
 
-    /// The slot may be given back.
+    /// Deletes the record, which allows the slot to be released.
     pub(super) fn forget(&self) -> Result<(), StoreError> {
         state_file::remove(&self.0).map_err(|error| unreachable(&error))
     }
 }
 
-/// A full disk may have room later.
+/// Treats a failed write as retryable, because a full disk may have space later.
 fn unreachable(error: &state_file::StateFileError) -> StoreError {
     StoreError::Unreachable { what: chain(error) }
 }

@@ -1,8 +1,10 @@
-//! The reboot lock of a FleetLock server: airlock, poseidon's, our own hub.
+//! The FleetLock backend of [`crate::SlotStore`]: a client for airlock, poseidon's fleetlock server
+//! and lockkeeper-hub.
 //!
-//! The protocol has two requests and no way to look: it tells neither who holds a slot nor whether
-//! we do. So a wait is a poll, and [`FleetLockStore::held`] is never answered. Our own hub shows its
-//! groups and can halt them; elsewhere a node that has failed keeps its slot instead.
+//! The protocol has only lock and unlock requests, and cannot show who holds a slot. Waiting
+//! therefore means polling, and [`FleetLockStore::held_token`] always fails. lockkeeper-hub can
+//! also show and halt groups; with other servers, a node whose update failed keeps its slot
+//! instead.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -32,38 +34,39 @@ mod kept;
 mod records;
 pub mod wire;
 
-/// A server may not have us wait for longer than this.
+/// The upper limit for the delay between polls, whatever the server's `Retry-After` header says.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
-/// A server that could not show its groups is asked for them again after this.
+/// How long to wait before querying groups again at a server that does not support group queries.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
 
-/// The lock at a FleetLock server. A claim is for one group.
+/// A lock store backed by a FleetLock server. Each claim is limited to one group.
 #[derive(Clone, Debug)]
 pub struct FleetLockStore {
     http: Http,
     interval: Duration,
-    /// This node's id at other servers than our hub.
+    /// The id that this node uses at servers other than lockkeeper-hub.
     elsewhere: Option<String>,
-    /// Where it is noted that a slot is kept in the place of a halt.
+    /// The file which records that this node keeps its slot because the server cannot halt the
+    /// group.
     kept: Option<Kept>,
     known: Arc<Mutex<Known>>,
 }
 
-/// What is known without asking.
+/// Cached results of earlier requests to the FleetLock server.
 #[derive(Debug)]
 struct Known {
-    /// What the last request for a slot told of the group, or why it failed.
+    /// The group's state according to the last lock request, or that request's error.
     last: Result<Views, StoreError>,
-    /// Since when the server is known to be one that does not show its groups.
+    /// When the server was last found not to support group queries.
     blind: Option<Instant>,
-    /// Since when it is known to take no records.
+    /// When the server was last found not to accept node records.
     deaf: Option<Instant>,
-    /// It sends the fleet's messages.
+    /// The hub has reported that it sends the fleet's notifications.
     hub_sends: bool,
 }
 
 impl FleetLockStore {
-    /// The lock at `server`. Does not connect yet.
+    /// Creates a store for the FleetLock `server`. Does not connect yet.
     #[must_use]
     pub fn new(server: &Server) -> Self {
         let known = Known { last: Ok(Views::new()), blind: None, deaf: None, hub_sends: false };
@@ -76,20 +79,20 @@ impl FleetLockStore {
         }
     }
 
-    /// The same, for an agent: where the server has no halt, it is noted in `state_dir` that this
-    /// node keeps its slot after a failure.
+    /// Sets the agent's state directory. If the server cannot halt a group, a file there records
+    /// that this node keeps its slot after a failed update.
     #[must_use]
     pub fn noting(self, state_dir: &Path) -> Self {
         Self { kept: Some(Kept::within(state_dir)), ..self }
     }
 
-    /// The same for a node that other servers than our hub shall know by this id.
+    /// Sets the id that this node uses at servers other than lockkeeper-hub.
     #[must_use]
     pub fn known_elsewhere_as(self, id: String) -> Self {
         Self { elsewhere: Some(id), ..self }
     }
 
-    /// See [`super::SlotStore::acquire`]. The token is 0 where the server has none.
+    /// Polls the server until it grants a slot. The fencing token is 0 if the server sends none.
     pub(super) async fn acquire(
         &self,
         groups: &[String],
@@ -119,7 +122,8 @@ impl FleetLockStore {
                     let (node, view) = (claim.node.clone(), problem.view.as_ref());
                     let other = view.and_then(|view| view.slots.holder(&node));
                     let name = other.map_or(problem.value.clone(), |other| other.name.clone());
-                    // The slot may be left over from an earlier request of this machine, which then releases it.
+                    // The slot may be left over from an earlier request by this machine. Report the
+                    // view, so that the agent can recognise and release it.
                     if let Some(view) = view {
                         seen(Ok(Views::from([(group.to_owned(), view.clone())])));
                     }
@@ -137,7 +141,8 @@ impl FleetLockStore {
         }
     }
 
-    /// Asks for a slot once, under the `id` that is found out first: while a wait lasts it is one.
+    /// Sends one lock request. The client id is determined on the first call and cached in `id`, so
+    /// that it stays the same throughout one wait.
     async fn ask(
         &self,
         group: &str,
@@ -153,7 +158,7 @@ impl FleetLockStore {
         self.http.post(Verb::Lock, group, caller).await
     }
 
-    /// By which id this server is to know this node.
+    /// Returns the id by which this FleetLock server should know the node.
     async fn id_there(&self, group: &str, node: &str) -> Result<String, StoreError> {
         match &self.elsewhere {
             Some(elsewhere) if self.look(group).await?.is_none() => Ok(elsewhere.clone()),
@@ -161,7 +166,8 @@ impl FleetLockStore {
         }
     }
 
-    /// An early hub shows this node by its id elsewhere.
+    /// Replaces this node's third-party id in `view` with its node id. Early hub versions list the
+    /// node under the third-party id.
     fn with_own_id(&self, mut view: SlotsView, claim: &Holder) -> SlotsView {
         let holders = view.slots.holders.iter_mut().map(|holder| &mut holder.node);
         let ids = holders.chain(view.queue.iter_mut().map(|ticket| &mut ticket.node));
@@ -171,8 +177,8 @@ impl FleetLockStore {
         view
     }
 
-    /// See [`super::SlotStore::leave`]. The protocol cannot tell whether a slot was granted, so none
-    /// is kept: a request under way is ended first, then the slot is given back.
+    /// Cancels a claim. FleetLock cannot tell whether a slot was granted, so this waits for any
+    /// request in flight, always unlocks, and never returns a token.
     pub(super) async fn leave(
         &self,
         groups: &[String],
@@ -182,18 +188,15 @@ impl FleetLockStore {
         self.release(groups, node, nonce).await.map(|()| None)
     }
 
-    /// See [`super::SlotStore::held`].
-    ///
-    /// # Errors
-    /// Always: the protocol has no such question, and neither *yes* nor *no* would be safe to guess.
+    /// Always fails: FleetLock cannot report who holds a slot, and neither answer is safe to guess.
     pub(super) fn held(&self) -> Result<Option<Token>, StoreError> {
         Err(self.cannot("tell who holds a slot"))
     }
 
-    /// See [`super::SlotStore::release`]. How long a group settles is the server's to decide.
+    /// Releases the slot. The server decides on the group's settle time.
     ///
     /// # Errors
-    /// Also while the slot is kept in the place of a halt.
+    /// Also fails while the node keeps its slot as a substitute for a halt.
     pub(super) async fn release(
         &self,
         groups: &[String],
@@ -204,7 +207,8 @@ impl FleetLockStore {
         if let Some(note) = self.note(group)? {
             self.make_up_for(note).await?;
         }
-        // Under both ids: the agent, or the hub, may have been another one when it was taken.
+        // Unlock under both ids, because the slot may have been taken with another version of the
+        // agent or the hub.
         for id in self.elsewhere.as_deref().into_iter().chain([node]) {
             self.give_back(group, id, nonce).await?;
         }
@@ -216,7 +220,8 @@ impl FleetLockStore {
         let caller = Caller { id: id.to_owned(), nonce: nonce.to_owned(), ..Caller::default() };
         match self.http.post(Verb::Unlock, group, caller).await {
             Ok(_) => Ok(()),
-            // "Held by another", says a server that takes an unlock by a non-holder for a mistake.
+            // Some servers reject an unlock by a non-holder with "held by another". Either way, we
+            // hold no slot.
             Err(Refused::Busy { problem, .. }) if problem.kind == "lock_held" => Ok(()),
             Err(Refused::Busy { problem, .. }) => Err(self.http.unwilling(&problem)),
             Err(Refused::Duplicate(_)) => Ok(()),
@@ -224,22 +229,23 @@ impl FleetLockStore {
         }
     }
 
-    /// The server may have learned to halt since the slot was kept for want of it.
+    /// Retries the halt for which the slot was kept, since the server may support halts by now.
+    /// Fails if it still does not.
     async fn make_up_for(&self, note: Note) -> Result<(), StoreError> {
         let reason = note.change.reason.clone();
         if self.http.group(&note.group, Some(note.change)).await?.is_some() {
             return self.forget();
         }
         let what = format!(
-            "an update failed here ({reason}), and {} has no halt that would keep others from it: \
-             the slot is kept in its place, until `rebootctl resume` on this machine",
+            "an update failed on this machine ({reason}), and {} cannot halt the group: this machine keeps its \
+                slot to block the others, until you run `rebootctl resume` on it",
             self.http.url()
         );
         Err(StoreError::Unreachable { what })
     }
 
-    /// See [`super::SlotStore::view`]. A server that does not show its groups is known by what it
-    /// said last when it was asked for a slot, which may be nothing.
+    /// Returns the group's state. If the server does not support group queries, returns the result
+    /// of the last lock request, which may be empty.
     pub(super) async fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
         let group = self.only(groups)?;
         let mut views = match self.look(group).await? {
@@ -250,7 +256,7 @@ impl FleetLockStore {
             && let AdminOp::Halt { halt, .. } = note.change.op
         {
             let view = views.entry(group.to_owned()).or_insert_with(|| {
-                let own = somebody(&halt.by, "the slot is kept since an update failed here");
+                let own = somebody(&halt.by, "keeps its slot because an update failed on this machine");
                 SlotsView {
                     slots: Slots { holders: vec![own], ..Slots::default() },
                     ..SlotsView::default()
@@ -261,7 +267,7 @@ impl FleetLockStore {
         Ok(views)
     }
 
-    /// The group, if the server shows it.
+    /// Queries the group's state. Returns `None` if the server does not support group queries.
     async fn look(&self, group: &str) -> Result<Option<SlotsView>, StoreError> {
         if self.known().blind.is_some_and(|since| since.elapsed() < LOOK_AGAIN) {
             return Ok(None);
@@ -271,7 +277,7 @@ impl FleetLockStore {
         Ok(seen)
     }
 
-    /// What the last request for a slot told.
+    /// Returns the group's state according to the last lock request, or that request's error.
     fn last(&self) -> Result<Views, StoreError> {
         match &self.known().last {
             Ok(views) => Ok(views.clone()),
@@ -279,24 +285,18 @@ impl FleetLockStore {
         }
     }
 
-    /// See [`super::SlotStore::history`].
-    ///
-    /// # Errors
-    /// Also where the server is not our hub.
+    /// Returns the group's lock history. Fails if the server is not lockkeeper-hub.
     pub(super) async fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
         let said = self.http.history(group).await?;
         said.ok_or_else(|| self.cannot("tell what happened to a group"))
     }
 
-    /// See [`super::SlotStore::groups`].
     pub(super) fn groups(&self) -> Result<Vec<String>, StoreError> {
         Ok(self.last()?.into_keys().collect())
     }
 
-    /// See [`super::SlotStore::admin`].
-    ///
-    /// # Errors
-    /// Where the server is not our hub, and for what is the hub's own to say.
+    /// Applies an administrative change at lockkeeper-hub. Fails for other servers, and for changes
+    /// that only the hub itself may make.
     pub(super) async fn admin(
         &self,
         group: &str,
@@ -316,7 +316,6 @@ impl FleetLockStore {
         changed.ok_or_else(|| self.helpless(group, &change.op))
     }
 
-    /// See [`super::SlotStore::halt_after_failure`].
     pub(super) async fn halt_after_failure(
         &self,
         group: &str,
@@ -326,11 +325,11 @@ impl FleetLockStore {
             return Ok(());
         }
         let Some(kept) = &self.kept else { return Err(self.helpless(group, &change.op)) };
-        tracing::warn!(url = self.http.url(), "no halt there: this node keeps its slot instead");
+        tracing::warn!(url = self.http.url(), "the FleetLock server cannot halt the group: this node keeps its slot instead");
         kept.keep(group, change)
     }
 
-    /// What to do at a server that is not ours.
+    /// Builds the error, with a workaround, for an operation that only lockkeeper-hub supports.
     fn helpless(&self, group: &str, op: &AdminOp) -> StoreError {
         let url = self.http.url().trim_end_matches('/');
         let by_hand = |path: &str| {
@@ -341,15 +340,15 @@ impl FleetLockStore {
         };
         let what = match op {
             AdminOp::Halt { .. } => format!(
-                "{url} cannot halt a group (lockkeeper-hub can), and nothing is halted. What stops the \
-                 others is a slot taken by hand, for as long as the server has no second one: {} \
-                 (with {} it is given back). One machine is stopped by strategy = \"off\"",
+                "{url} cannot halt a group (lockkeeper-hub can), and nothing is halted. If the server has only \
+                    one slot, you can stop the other machines by taking it manually: {} (use {} to release it). To \
+                    stop a single machine, set strategy = \"off\" on it",
                 by_hand(wire::PRE_REBOOT),
                 wire::STEADY_STATE
             ),
             AdminOp::Resume => format!(
-                "{url} cannot halt a group, so there is nothing to resume here. After a failed \
-                 update, `rebootctl resume` belongs on the machine that failed: it keeps its slot"
+                "{url} cannot halt a group, so there is nothing to resume here. After a failed update, run \
+                    `rebootctl resume` on the machine that failed: it keeps its slot until then"
             ),
             AdminOp::SetMax(_)
             | AdminOp::Lock(_)
@@ -385,7 +384,7 @@ impl FleetLockStore {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a refusal without particulars lets us tell.
+    /// Builds an approximate view of the group from a refusal that includes no details.
     fn guess(&self, claim: &Holder, problem: &wire::Problem) -> SlotsView {
         let said = http::said(problem);
         let mut slots = Slots::default();
@@ -408,7 +407,7 @@ impl FleetLockStore {
     }
 }
 
-/// A holder of whom no more is known.
+/// Returns a placeholder for a slot holder whose identity is unknown.
 fn somebody(name: &str, reason: &str) -> Holder {
     Holder {
         node: String::new(),
@@ -423,7 +422,7 @@ fn somebody(name: &str, reason: &str) -> Holder {
     }
 }
 
-/// Up to a tenth longer, so that clients do not ask in step.
+/// Lengthens `pause` by a random amount of up to 10%, so that clients do not poll in lockstep.
 fn jittered(pause: Duration) -> Duration {
     let random = u32::try_from(RandomState::new().hash_one(()) >> 32).unwrap_or_default();
     pause + pause.mul_f64(f64::from(random) / f64::from(u32::MAX) / 10.0)

@@ -1,4 +1,5 @@
-//! Publishes this machine's record to lockkeeper-hub, and reads the fleet from there. Other servers have no such thing.
+//! Publishes this machine's status record to lockkeeper-hub, and reads the fleet's state from it.
+//! Other FleetLock servers support neither.
 
 use std::time::Duration;
 
@@ -11,11 +12,12 @@ use super::{
 };
 use crate::error::StoreError;
 
-/// A server that takes no records is offered one again after this long.
+/// How long to wait before publishing again to a server that does not accept node records.
 const OFFER_AGAIN: Duration = Duration::from_secs(3600);
 
 impl FleetLockStore {
-    /// Publishes a record; `None` withdraws it. Returns [`NodeAnswer::duplicates`].
+    /// Publishes the node's status record, or withdraws it if `record` is `None`. If several
+    /// machines use this node id, returns their host names.
     pub(crate) async fn publish(
         &self,
         node: &str,
@@ -33,16 +35,16 @@ impl FleetLockStore {
     }
 
     pub(crate) async fn fleet(&self) -> Result<Fleet, StoreError> {
-        self.http.ask_hub(FLEET, &()).await?.ok_or_else(|| self.cannot("tell of other machines"))
+        self.http.ask_hub(FLEET, &()).await?.ok_or_else(|| self.cannot("list other machines"))
     }
 
-    /// Whether the server has said that it sends the fleet's messages.
+    /// Returns whether the hub has reported that it sends the fleet's notifications.
     #[must_use]
     pub fn hub_sends(&self) -> bool {
         self.known().hub_sends
     }
 
-    /// Why the hub's messages do not arrive.
+    /// Returns the reasons why the hub cannot deliver its notifications.
     pub async fn message_problems(&self) -> Result<Vec<String>, StoreError> {
         Ok(self.http.ask_hub(MESSAGES, &()).await?.unwrap_or_default())
     }

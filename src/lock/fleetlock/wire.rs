@@ -1,4 +1,5 @@
-//! The words of the FleetLock protocol, for its client and its server alike.
+//! The paths, headers and JSON bodies of the FleetLock protocol and of lockkeeper's extensions to
+//! it. Shared by the client and the hub.
 
 use lockkeeper_core::{
     fleet::record::NodeRecord,
@@ -10,131 +11,132 @@ use lockkeeper_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Takes a slot; asked again by its holder it changes nothing.
+/// The FleetLock path that takes a slot. Repeating the request while holding the slot changes
+/// nothing.
 pub const PRE_REBOOT: &str = "/v1/pre-reboot";
-/// Gives the slot back, if one is held.
+/// The FleetLock path that releases the client's slot, if it holds one.
 pub const STEADY_STATE: &str = "/v1/steady-state";
-/// Our addition to the protocol: shows a group, and halts or resumes it. See [`GroupRequest`].
+/// Hub extension: the path that shows, halts or resumes a group. See [`GroupRequest`].
 pub const GROUP: &str = "/v1/group";
-/// Our addition: takes a machine's record. See [`NodeRequest`].
+/// Hub extension: the path that accepts a machine's status record. See [`NodeRequest`].
 pub const NODE: &str = "/v1/node";
-/// Our addition: shows all machines and groups.
+/// Hub extension: the path that lists all machines and groups.
 pub const FLEET: &str = "/v1/fleet";
-/// Our addition: says why the hub's messages do not arrive, as a list of sentences.
+/// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
 pub const MESSAGES: &str = "/v1/messages";
-/// Every request carries this header, so that none is made by a stray redirection.
+/// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
+/// request.
 pub const HEADER: &str = "fleet-lock-protocol";
-/// The value of [`HEADER`].
 pub const HEADER_VALUE: &str = "true";
-/// Our addition to an answer that grants: the fencing token. Other clients do not look at it.
+/// Hub extension: the response header with the fencing token of a granted slot. Other clients
+/// ignore it.
 pub const TOKEN_HEADER: &str = "fleet-lock-token";
 
-/// Our addition to every answer of the hub: whoever sends it knows [`GROUP`].
+/// Hub extension: a header on every response, which shows that the server supports [`GROUP_PATH`].
 pub const HUB_HEADER: &str = "lockkeeper-hub";
-/// Our addition to a request: which installation asks, so that two machines with one id are told
-/// apart. It is a header, since a server may be strict about the body.
+/// Hub extension: the request header that distinguishes two machines with the same id. It is not in
+/// the body, because other servers may reject unknown fields.
 pub const NONCE_HEADER: &str = "fleet-lock-nonce";
-/// Our addition to a request: the host name, for people.
+/// Hub extension: the request header with the client's host name, for display.
 pub const NAME_HEADER: &str = "fleet-lock-name";
 
-/// The nonce of every claim that is made over FleetLock. It is one for all, so that any instance of
-/// the hub can give back what another one granted, and tells them from the claims of agents. Which
-/// installation asked, if it says so ([`NONCE_HEADER`]), stands in the holder's `boot_id`.
+/// The nonce of every claim made over FleetLock. A shared value lets any hub instance release a
+/// slot that another granted, and distinguishes these claims from those of agents. The client's own
+/// nonce ([`NONCE_HEADER`]), if it sends one, is stored in the holder's `boot_id`.
 pub const NONCE: &str = "fleet-lock";
 
-/// Bytes of an id, at most. Zincati's has 32.
+/// The maximum length of a client id. Zincati's ids have 32 bytes.
 pub const LONGEST_ID: usize = 256;
-/// Bytes of a group's name, at most.
 pub const LONGEST_GROUP: usize = 128;
 
-/// Kind of a refusal: all slots are taken.
+/// FleetLock error kind: all slots are taken.
 pub const FULL: &str = "failed_lock_semaphore_full";
-/// Kind of a refusal: a slot is free, and others came first.
+/// FleetLock error kind: a slot is free, but other clients are ahead in the queue.
 pub const QUEUED: &str = "failed_lock_queued";
-/// Kind of a refusal: nobody is admitted until an admin resumes the group.
+/// FleetLock error kind: the group is halted until an administrator resumes it.
 pub const HALTED: &str = "failed_lock_halted";
-/// Kind of a refusal: the group settles after an unlock.
+/// FleetLock error kind: the group is in its settle time after a slot was released.
 pub const SETTLING: &str = "failed_lock_settling";
-/// Kind of a refusal: an agent, or another machine, uses this id.
+/// FleetLock error kind: an agent or another machine already uses this id.
 pub const DUPLICATE: &str = "failed_lock_duplicate_id";
 
-/// Kinds with which servers say that a slot may be free later: the specification's and ours, that of
-/// poseidon, and that of airlock (which says so of lost races, too).
+/// The error kinds which mean that a slot may be free later: those of the specification and the
+/// hub, poseidon's `lock_held`, and airlock's `failed_lock` (which it also uses for write
+/// conflicts).
 pub(crate) const BUSY: [&str; 6] = [FULL, QUEUED, HALTED, SETTLING, "lock_held", "failed_lock"];
 
-/// What a client sends.
+/// The body of a FleetLock lock or unlock request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Who, and of which group.
     pub client_params: ClientParams,
 }
 
-/// What is sent to [`GROUP`].
+/// The body of a request to [`GROUP_PATH`], which queries or changes a lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRequest {
-    /// As in [`Request`]; the id is not looked at.
+    /// Names the lock group. The client id is ignored.
     pub client_params: ClientParams,
-    /// What is to be changed, if anything is: a halt, its end, a slot taken or freed by hand.
+    /// An optional change to the group: halting, resuming, or manually taking or freeing a slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Change>,
-    /// Whether the group's history is wanted as well.
+    /// Whether the response should include the group's history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub history: bool,
 }
 
-/// What [`GROUP`] answers.
+/// The hub's response to a [`GroupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupAnswer {
-    /// The group, after the change.
+    /// The group's state after the requested change.
     pub view: SlotsView,
-    /// What happened to it, the oldest first, if that was wanted.
+    /// The group's lock history, oldest entry first, if it was requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Entry>,
 }
 
-/// What is sent to [`NODE`]. It has no `client_params`, so that no server mistakes it for a claim.
+/// The body of a request to [`NODE_PATH`], which publishes a node's record. It has no
+/// `client_params`, so that no server mistakes it for a lock request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeRequest {
-    /// Node id.
+    /// The id of the node that publishes the record.
     pub id: String,
-    /// Its record; none when it leaves the fleet.
+    /// The node's status record, or `None` when the node leaves the fleet.
     pub record: Option<NodeRecord>,
 }
 
-/// What [`NODE`] answers.
+/// The hub's response to a [`NodeRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeAnswer {
-    /// The hub sends the fleet's messages, so the machine sends none.
+    /// Whether the hub sends the fleet's notifications, in which case the machine sends none.
     pub sends_messages: bool,
-    /// The host names of the machines that use this id, if there are several machines.
+    /// If several machines use this node id, their host names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub duplicates: Vec<String>,
 }
 
-/// See [`Request`].
+/// The client id and lock group in a FleetLock request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientParams {
-    /// Identifies the holder; any text.
+    /// Identifies the slot holder; may be any text.
     pub id: String,
-    /// `^[a-zA-Z0-9.-]+$`
+    /// The lock group's name, which must match `^[a-zA-Z0-9.-]+$`.
     pub group: String,
 }
 
-/// What a server says when it does not do what was asked.
+/// The body of a FleetLock error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// One of few words, for programs.
+    /// A machine-readable error code.
     pub kind: String,
-    /// A sentence, for people.
+    /// A human-readable description of the error.
     pub value: String,
-    /// Our addition to a refusal: the group. Other clients do not look at it.
+    /// Hub extension: the group's state when the lock was refused. Other clients ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub view: Option<SlotsView>,
 }
 
-/// Why a server refuses [`ClientParams`].
+/// Why the [`ClientParams`] of a FleetLock request are invalid.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum BadParams {
     #[error("client_params.id is empty")]
     EmptyId,
@@ -149,7 +151,7 @@ pub enum BadParams {
 }
 
 impl ClientParams {
-    /// What is wrong with them, if anything.
+    /// Returns the first problem with the client id or group name, if any.
     #[must_use]
     pub fn mistake(&self) -> Option<BadParams> {
         if self.id.is_empty() {

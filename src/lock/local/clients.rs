@@ -1,7 +1,8 @@
-//! The records of a hub's clients: in memory, and in one file each beside the embedded database.
+//! Stores the status records of a hub's clients, in memory and in one file each next to the
+//! embedded database.
 //!
-//! They are not in the database, so that their number does not slow the lock down. Nor are they synced: a record
-//! that a power cut loses comes again with its machine's next check.
+//! The records are kept out of the database so that their number does not slow down the lock. They
+//! are not synced to disk, because a machine sends its record again with its next check.
 
 use std::{
     collections::BTreeMap,
@@ -20,10 +21,10 @@ use sha2::{Digest as _, Sha256};
 use crate::error::StoreError;
 
 const KEPT: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// Clients that invent ids cannot fill memory and disk without limit.
+/// Limits the number of records, so that clients that invent ids cannot fill memory and disk.
 const MOST: usize = 20_000;
 
-/// The records, by node id.
+/// The status records of a hub's clients, by node id.
 #[derive(Debug)]
 pub(crate) struct Clients {
     folder: PathBuf,
@@ -44,7 +45,7 @@ impl Clients {
     pub fn keep(&self, relayed: Relayed) -> Result<(), StoreError> {
         let mut records = self.records();
         if !records.contains_key(&relayed.node) {
-            // Expired records are swept out now and then, as new machines arrive.
+            // Delete expired records occasionally, as new machines are added.
             if records.len().is_multiple_of(100) {
                 records
                     .retain(|node, old| is_kept(old, relayed.heard) || self.remove(node).is_err());
@@ -82,7 +83,8 @@ impl Clients {
         }
     }
 
-    /// An id may be any text, so the name is its digest.
+    /// Returns the path of a node's record. A node id may be any text, so the file is named after
+    /// its digest.
     fn file(&self, node: &str) -> PathBuf {
         self.folder.join(hex(&Sha256::digest(node)))
     }

@@ -1,4 +1,5 @@
-//! The semaphores of one machine as a file: read whole, replaced whole, changed under a lock.
+//! The stored format of the local lock, and its file backend. The file is read and replaced as a
+//! whole, under a file lock.
 
 use std::{
     collections::BTreeMap,
@@ -23,33 +24,32 @@ use crate::{
     stored::{Token, parse},
 };
 
-/// Entries of a group's history that are kept, the youngest.
+/// The number of most recent history entries that are kept for each group.
 const KEPT: usize = 500;
 
-/// Everything that a local store keeps.
+/// All persistent data of a local lock store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// As [`Slots::schema`].
+    /// The version of the stored format, as in [`Slots::schema`].
     pub schema: u32,
-    /// By name.
+    /// The lock groups, by name.
     pub groups: BTreeMap<String, Group>,
-    /// The token given last.
+    /// The most recently issued fencing token.
     pub last_token: Token,
-    /// What nodes told about themselves.
+    /// The status records that nodes have published, by node id.
     pub nodes: BTreeMap<String, NodeRecord>,
-    /// Those who poll, each with the group it waits for, in order.
+    /// The tickets of polling clients in queue order, each with the name of its group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pollers: Vec<(String, Ticket)>,
 }
 
-/// One group.
+/// The persistent state of one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// The semaphore.
     pub slots: Slots,
-    /// The tokens of those who hold a slot.
+    /// The fencing token of each slot holder, by node id.
     pub tokens: BTreeMap<String, Token>,
-    /// What happened, the oldest first.
+    /// The group's lock history, oldest entry first.
     pub history: Vec<Entry>,
 }
 
@@ -66,24 +66,24 @@ impl Default for Content {
 }
 
 impl Content {
-    /// Parses the JSON stored at `place`. Refuses a newer schema.
+    /// Parses the stored JSON, and refuses a newer schema. `location` is used in error messages.
     pub fn parse(bytes: &[u8], place: &str) -> Result<Self, StoreError> {
         parse(bytes, place)
     }
 
-    /// The semaphore of a group.
+    /// Returns the semaphore of `group`, or an empty one if the group is unknown.
     pub(super) fn slots(&self, group: &str) -> Slots {
         self.groups.get(group).map(|group| group.slots.clone()).unwrap_or_default()
     }
 
-    /// The token of the slot that this claim holds in a group.
+    /// Returns the fencing token of the claim's slot in `group`, if it holds one.
     pub(super) fn token(&self, group: &str, node: &str, nonce: &str) -> Option<Token> {
         let group = self.groups.get(group).filter(|group| group.slots.held_by(node, nonce))?;
         Some(group.tokens.get(node).copied().unwrap_or(self.last_token))
     }
 
-    /// Takes over changed semaphores and what their histories say: who is new in any gets the next
-    /// token, the same in all.
+    /// Stores changed semaphores and appends their history entries. A new holder gets the next
+    /// fencing token, which is the same in all groups.
     pub(super) fn set(&mut self, changes: BTreeMap<String, (Slots, Entry)>) {
         let token = self.last_token + 1;
         for (name, (slots, entry)) in changes {
@@ -103,10 +103,10 @@ impl Content {
     }
 }
 
-/// Reads the file; one that is not there yet has no groups.
+/// Reads the lock file. A missing file counts as a store without groups.
 ///
 /// # Errors
-/// `Unusable` when it cannot be read or understood.
+/// `Unusable` if the file cannot be read or parsed.
 pub(super) fn read(path: &Path) -> Result<Content, StoreError> {
     match fs::read(path) {
         Ok(bytes) => parse(&bytes, &path.display().to_string()),
@@ -117,11 +117,12 @@ pub(super) fn read(path: &Path) -> Result<Content, StoreError> {
     }
 }
 
-/// Changes the file as `edit` says, alone among all processes; no write when nothing changes.
+/// Applies `edit` to the lock file while excluding other processes. Writes nothing if the data is
+/// unchanged.
 ///
 /// # Errors
-/// What `edit` says, `Unusable` when the file cannot be understood, `Unreachable` when it cannot be
-/// written (a full disk may have room later).
+/// Any error from `edit`; `Unusable` if the file cannot be parsed; `Unreachable` if it cannot be
+/// written, because a full disk may have space later.
 pub(super) fn change<T>(
     path: &Path,
     edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
@@ -140,8 +141,8 @@ pub(super) fn change<T>(
     Ok(answer)
 }
 
-/// A lock on a file beside it, since the file itself is replaced. Opening for reading is enough, so
-/// that it does not matter which user made it.
+/// Locks a separate `.lock` file, because the data file itself gets replaced. Read access suffices,
+/// so it does not matter which user created the lock file.
 fn lock(path: &Path) -> io::Result<File> {
     let beside = suffixed(path, ".lock");
     let file = match File::open(&beside) {

@@ -1,9 +1,9 @@
-//! Semaphores on this machine, and a queue in this process: in a file for strategy `reboot`, in an
-//! embedded database for a hub.
+//! The local backend of [`crate::SlotStore`]. The semaphores are in a file (for strategy `reboot`)
+//! or in an embedded database (for a hub), and the queue is in this process's memory.
 //!
-//! It keeps the same contract as etcd, so that nothing else has to know which one it talks to. The
-//! file is tiny and its changes are rare, so they are made in place, without awaiting: what is
-//! dropped is dropped before or after a change, never in it.
+//! It follows the same contract as the etcd backend, so callers need not distinguish them. The file
+//! is tiny and rarely changes, so changes are synchronous: dropping a future can never interrupt
+//! one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,10 +46,11 @@ mod file;
 mod queue;
 mod storage;
 
-/// A waiter looks at the file this often: other processes (an admin's) may have changed it.
+/// How often a waiter reads the file again, because another process, such as an administrator's
+/// command, may have changed it.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// The semaphores of one machine.
+/// A lock store that keeps its semaphores on this machine.
 #[derive(Clone, Debug)]
 pub struct LocalStore {
     storage: Storage,
@@ -57,15 +58,16 @@ pub struct LocalStore {
     clients: Option<Arc<Clients>>,
 }
 
-/// What only this process knows. Clones of the store share it.
+/// The in-memory state of a local lock store, shared by its clones.
 #[derive(Debug)]
 struct Room {
     queue: Mutex<Queue>,
-    /// Counts changes, to wake waiters.
+    /// A change counter that wakes the waiters.
     changes: watch::Sender<u64>,
 }
 
-/// One acquire's stay in the queue; its end wakes the others.
+/// Keeps one `acquire` call in the queue. Dropping it removes the ticket and wakes the other
+/// waiters.
 struct Stay<'a> {
     store: &'a LocalStore,
     alive: Alive,
@@ -73,22 +75,23 @@ struct Stay<'a> {
 
 impl Drop for Stay<'_> {
     fn drop(&mut self) {
-        // First leave, then wake the others.
+        // Leave the queue before waking the other waiters.
         self.alive = Alive::default();
         self.store.wake();
     }
 }
 
 impl LocalStore {
-    /// A store in the file `path`, made when first needed. The queue and the settle time are this
-    /// process's own: stores that shall share them must be clones.
+    /// Creates a store in the file at `path`, which is created on first use. The queue and settle
+    /// times are in memory, and are shared only between clones of the store.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self::on(Storage::File(path.into()), Queue::default())
     }
 
-    /// A store in `database`, with the records of its clients at `clients`. Clients that were polling
-    /// before a restart keep their places if they poll again within `ttl`.
+    /// Creates a store in `database`, with the status records of the hub's clients in the directory
+    /// `clients`. Clients that were polling before a restart keep their queue positions if they
+    /// poll again within `ttl`.
     pub fn with_database(
         database: Arc<dyn Database>,
         clients: PathBuf,
@@ -102,15 +105,13 @@ impl LocalStore {
         Ok(Self { clients, ..Self::on(Storage::Database(database), queue) })
     }
 
-    /// The records of a hub's clients; one machine's file has none.
+    /// Returns the status records of a hub's clients, or `None` for a file-backed store.
     pub(super) fn clients(&self) -> Option<&Clients> {
         self.clients.as_deref()
     }
 
-    /// Whether changes can be kept, as far as is known: where the last one could not, it is tried.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks that the storage is writable, as far as is known. If the last write failed, tries
+    /// another one.
     pub fn writable(&self) -> Result<(), StoreError> {
         self.storage.writable()
     }
@@ -120,7 +121,6 @@ impl LocalStore {
         Self { storage, room: Arc::new(room), clients: None }
     }
 
-    /// See [`super::SlotStore::acquire`].
     pub(super) async fn acquire(
         &self,
         groups: &[String],
@@ -155,7 +155,8 @@ impl LocalStore {
         }
     }
 
-    /// Takes a slot of every group if it is our turn. Slots we hold already are ours at once.
+    /// Joins the queue, and takes a slot in every group if it is the claim's turn. Succeeds at once
+    /// if the claim already holds the slots.
     fn enter(
         &self,
         groups: &[String],
@@ -168,7 +169,7 @@ impl LocalStore {
         self.attempt(&mut queue, groups, claim, since)
     }
 
-    /// Takes a slot of every group for a claim that is in the queue, if it is its turn.
+    /// Takes a slot in every group for a queued claim, if it is that claim's turn.
     fn attempt(
         &self,
         queue: &mut Queue,
@@ -194,7 +195,6 @@ impl LocalStore {
         Ok(token)
     }
 
-    /// See [`super::SlotStore::poll`].
     pub(super) fn poll(
         &self,
         group: &str,
@@ -216,7 +216,6 @@ impl LocalStore {
         Ok(Polled::Waiting { ahead, view: SlotsView { slots, queue, settling } })
     }
 
-    /// See [`super::SlotStore::depart`].
     pub(super) fn depart(
         &self,
         group: &str,
@@ -237,14 +236,13 @@ impl LocalStore {
         self.release(&groups, node, nonce, settle).map(|()| held)
     }
 
-    /// How long to wait when nothing happens.
+    /// Returns how long a waiter sleeps before checking again, if no change wakes it.
     fn pause(&self, groups: &[String]) -> Duration {
         let queue = self.queue();
         let settles = groups.iter().filter_map(|group| queue.settling(group));
         settles.fold(LOOK_AGAIN, Duration::min)
     }
 
-    /// See [`super::SlotStore::leave`].
     pub(super) fn leave(
         &self,
         groups: &[String],
@@ -257,7 +255,6 @@ impl LocalStore {
         Ok(groups.iter().filter_map(|group| content.token(group, node, nonce)).max())
     }
 
-    /// See [`super::SlotStore::held`].
     pub(super) fn held(
         &self,
         groups: &[String],
@@ -268,7 +265,6 @@ impl LocalStore {
         Ok(held(&content, groups, node, nonce))
     }
 
-    /// See [`super::SlotStore::release`].
     pub(super) fn release(
         &self,
         groups: &[String],
@@ -289,7 +285,6 @@ impl LocalStore {
         Ok(())
     }
 
-    /// See [`super::SlotStore::view`].
     pub(super) fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
         let content = self.storage.read()?;
         let mut queue = self.queue();
@@ -301,7 +296,6 @@ impl LocalStore {
         Ok(groups.iter().map(|group| (group.clone(), view(group))).collect())
     }
 
-    /// See [`super::SlotStore::groups`].
     pub(super) fn groups(&self) -> Result<Vec<String>, StoreError> {
         let content = self.storage.read()?;
         let mut all: BTreeSet<String> = content.groups.keys().cloned().collect();
@@ -309,7 +303,6 @@ impl LocalStore {
         Ok(all.into_iter().collect())
     }
 
-    /// See [`super::SlotStore::admin`].
     pub(super) fn admin(&self, group: &str, change: &Change) -> Result<SlotsView, StoreError> {
         self.storage.change(|content| {
             let slots = effective(&content.slots(group));
@@ -325,13 +318,11 @@ impl LocalStore {
         Ok(views.into_values().next().unwrap_or_default())
     }
 
-    /// See [`super::SlotStore::history`].
     pub(super) fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
         let content = self.storage.read()?;
         Ok(content.groups.get(group).map(|group| group.history.clone()).unwrap_or_default())
     }
 
-    /// See [`super::SlotStore::publish`].
     pub(super) fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
         self.storage.change(|content| {
             content.nodes.insert(node.to_owned(), record.clone());
@@ -339,7 +330,6 @@ impl LocalStore {
         })
     }
 
-    /// See [`super::SlotStore::nodes`].
     pub(super) fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         Ok(self.storage.read()?.nodes.clone())
     }
@@ -353,14 +343,15 @@ impl LocalStore {
     }
 }
 
-/// The token of a claim that holds a slot in every one of `groups`.
+/// Returns the claim's fencing token if it holds a slot in all `groups`.
 fn held(content: &Content, groups: &[String], node: &str, nonce: &str) -> Option<Token> {
     let tokens: Option<Vec<Token>> =
         groups.iter().map(|group| content.token(group, node, nonce)).collect();
     tokens?.into_iter().max()
 }
 
-/// Admits a claim to every one of `groups`, if its `turn` has come (then: since when it waited).
+/// Gives `claim` a slot in all `groups` if possible. `turn` is the time at which the claim started
+/// waiting, or `None` if it is not yet its turn.
 fn admit(
     content: &mut Content,
     groups: &[String],
@@ -371,7 +362,7 @@ fn admit(
     if let Some(token) = held(content, groups, node, nonce) {
         return Ok(Some(token));
     }
-    // Who holds a part while it waits could block others for ever.
+    // Release any partial set of slots: holding some while waiting for the rest could deadlock.
     give_back(content, groups, node, nonce);
     let mut next = BTreeMap::new();
     for group in groups {
@@ -388,7 +379,7 @@ fn admit(
     Ok(held(content, groups, node, nonce))
 }
 
-/// Takes a claim out of `groups`; answers those it held a slot in.
+/// Removes the claim from the holders of `groups`, and returns the groups in which it held a slot.
 fn give_back(content: &mut Content, groups: &[String], node: &str, nonce: &str) -> Vec<String> {
     let mut next = BTreeMap::new();
     for group in groups {
@@ -403,7 +394,8 @@ fn give_back(content: &mut Content, groups: &[String], node: &str, nonce: &str) 
     left
 }
 
-/// A semaphore as it counts now. The machine's own wall clock times its halts: no other is concerned.
+/// Returns the semaphore without its expired halts. The local wall clock is sufficient, because no
+/// other machine's clock is involved.
 fn effective(slots: &Slots) -> Slots {
     slots.retain_halts(|halt| halt.expires.is_none_or(|at| clock::wall() < at))
 }

@@ -1,4 +1,4 @@
-//! Who waits in this process, in order.
+//! The in-memory queue of claims that wait for a slot in the local lock store.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +9,11 @@ use std::{
 use lockkeeper_core::lock::semaphore::{Holder, Refusal, Ticket};
 use tokio::time::Instant;
 
-/// Held by a waiter; its ticket is void once all of them are dropped.
+/// A handle that keeps a waiter's ticket in the queue. The ticket expires when all its handles are
+/// dropped.
 pub(super) type Alive = Arc<()>;
 
-/// Everybody who waits, and for how long nobody is admitted to a group.
+/// The waiting claims in arrival order, and the end of each group's settle time.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     entries: Vec<Entry>,
@@ -24,16 +25,13 @@ struct Entry {
     ticket: Ticket,
     groups: Vec<String>,
     waiters: Vec<Weak<()>>,
-    /// Without waiters, the ticket is good until then: it is of somebody who polls.
+    /// The expiry time of a polling client's ticket, which has no waiter handles.
     until: Option<Instant>,
 }
 
 impl Queue {
-    /// Makes sure that a ticket for `claim` is in the queues of `groups`, and that `waiter` keeps it
-    /// there.
-    ///
-    /// # Errors
-    /// When another installation waits under the same node id.
+    /// Queues a ticket for `claim` in `groups` unless it is already queued, and keeps it there
+    /// while `waiter` lives. Fails if another installation is queued under the same node id.
     pub(super) fn join(
         &mut self,
         groups: &[String],
@@ -53,7 +51,7 @@ impl Queue {
                 }
                 Ok(())
             }
-            // With other groups it queues again.
+            // A claim whose groups have changed goes to the back of the queue.
             Some(_) | None => {
                 self.entries.retain(|e| e.ticket.node != claim.node);
                 let (ticket, groups) = (Ticket::of(claim), groups.to_vec());
@@ -63,10 +61,8 @@ impl Queue {
         }
     }
 
-    /// Makes sure that `ticket` is in the queue of `group`, and stays there `until` then.
-    ///
-    /// # Errors
-    /// When another installation waits under the same node id.
+    /// Queues a polling client's `ticket` in `group` unless it is already queued, and sets its
+    /// expiry to `until`. Fails if another installation is queued under the same node id.
     pub(super) fn join_until(
         &mut self,
         group: &str,
@@ -93,7 +89,7 @@ impl Queue {
         }
     }
 
-    /// Those who poll, each with its group, in order.
+    /// Returns the tickets of polling clients in queue order, each with its group.
     pub(super) fn pollers(&mut self) -> Vec<(String, Ticket)> {
         self.bury();
         let polls = |e: &&Entry| e.until.is_some() && e.waiters.is_empty();
@@ -101,7 +97,7 @@ impl Queue {
         self.entries.iter().filter(polls).filter_map(of).collect()
     }
 
-    /// Takes a ticket out of one group; whether there was one.
+    /// Removes a claim's ticket from one group, and returns whether it had one.
     pub(super) fn leave_group(&mut self, group: &str, node: &str, nonce: &str) -> bool {
         let before = self.entries.len();
         let own = |e: &Entry| e.ticket.node == node && e.ticket.nonce == nonce;
@@ -109,30 +105,30 @@ impl Queue {
         self.entries.len() < before
     }
 
-    /// Takes a ticket out.
+    /// Removes a claim's tickets from all groups.
     pub(super) fn leave(&mut self, node: &str, nonce: &str) {
         self.entries.retain(|e| e.ticket.node != node || e.ticket.nonce != nonce);
     }
 
-    /// `claim` has its slots: its tickets for these groups go.
+    /// Removes the tickets of `claim` for `groups` after it has been given its slots.
     pub(super) fn admitted(&mut self, groups: &[String], claim: &Holder) {
         self.entries.retain(|e| {
             e.ticket.node != claim.node || e.ticket.nonce != claim.nonce || e.groups != groups
         });
     }
 
-    /// Is nobody before `claim` in any of its queues?
+    /// Returns whether `claim` is first in the queues of all `groups`.
     pub(super) fn is_head(&self, groups: &[String], claim: &Holder) -> bool {
         let shares = |e: &&Entry| e.groups.iter().any(|group| groups.contains(group));
         self.entries.iter().find(shares).is_some_and(|e| e.ticket.node == claim.node)
     }
 
-    /// Nobody is admitted to the group until then.
+    /// Starts the settle time of `group`: no claim is admitted before `until`.
     pub(super) fn settle(&mut self, group: &str, until: Instant) {
         self.settle_until.insert(group.to_owned(), until);
     }
 
-    /// How long the group still settles.
+    /// Returns the remaining settle time of `group`, if any.
     pub(super) fn settling(&self, group: &str) -> Option<Duration> {
         let left = self.settle_until.get(group)?.saturating_duration_since(Instant::now());
         (!left.is_zero()).then_some(left)
@@ -144,12 +140,12 @@ impl Queue {
         self.entries.iter().filter(waits).map(|e| e.ticket.clone()).collect()
     }
 
-    /// Groups somebody waits for.
+    /// Returns the groups that have at least one waiting claim.
     pub(super) fn groups(&self) -> impl Iterator<Item = &String> {
         self.entries.iter().flat_map(|e| &e.groups)
     }
 
-    /// Forgets tickets whose waiters are gone.
+    /// Removes tickets that have no live waiter and no unexpired poll.
     fn bury(&mut self) {
         for entry in &mut self.entries {
             entry.waiters.retain(|w| w.strong_count() > 0);
@@ -193,7 +189,7 @@ mod tests {
         queue.join(&group(), &claim("a", "n"), &second).unwrap();
         queue.join(&group(), &claim("b", "n"), &Alive::default()).unwrap();
         drop(first);
-        assert_eq!(queue.tickets("g").len(), 1, "b's waiter is gone, a has one left");
+        assert_eq!(queue.tickets("g").len(), 1, "b's waiter was dropped, and a still has one");
         assert!(queue.is_head(&group(), &claim("a", "n")));
         drop(second);
         assert!(queue.tickets("g").is_empty());
@@ -204,13 +200,13 @@ mod tests {
         let mut queue = Queue::default();
         let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(60));
         queue.join_until("g", Ticket::of(&claim("a", "n")), now).unwrap();
-        assert!(queue.tickets("g").is_empty(), "its time is over");
+        assert!(queue.tickets("g").is_empty(), "the ticket has expired");
         queue.join_until("g", Ticket::of(&claim("a", "n")), later).unwrap();
         queue.join_until("h", Ticket::of(&claim("a", "n")), later).unwrap();
         queue.join_until("g", Ticket::of(&claim("b", "n")), later).unwrap();
         queue.join_until("g", Ticket::of(&claim("a", "n")), later).unwrap();
         assert!(queue.join_until("g", Ticket::of(&claim("a", "m")), later).is_err());
-        assert!(queue.is_head(&group(), &claim("a", "n")), "asking again does not lose the place");
+        assert!(queue.is_head(&group(), &claim("a", "n")), "polling again keeps the position");
         assert_eq!(queue.pollers().len(), 3);
         assert!(queue.leave_group("g", "a", "n") && !queue.leave_group("g", "a", "n"));
         assert_eq!((queue.tickets("g").len(), queue.tickets("h").len()), (1, 1));

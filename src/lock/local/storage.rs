@@ -1,36 +1,38 @@
-//! What keeps the semaphores over a restart.
+//! Persistent storage for the local lock store: a file, or a database that the hub provides.
 
 use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
 use super::file::{self, Content};
 use crate::error::StoreError;
 
-/// A change to the content of a [`Database`].
+/// A callback that modifies the data in a [`LockDatabase`].
 pub type Edit<'a> = &'a mut dyn FnMut(&mut Content) -> Result<(), StoreError>;
 
-/// Durable storage that only this process uses. The hub implements it, so that the agent links no database.
+/// Durable storage for the lock that only this process uses. The hub implements it, so that the
+/// agent links no database.
 pub trait Database: Debug + Send + Sync {
-    /// The current content. `Unreachable` if it is unknown after a failed write.
+    /// Returns the current lock data. Fails with `Unreachable` if it is unknown after a failed
+    /// write.
     fn content(&self) -> Result<Arc<Content>, StoreError>;
 
     /// Calls `edit` once and stores the result durably. Writes nothing if `edit` fails or changes nothing.
     fn change(&self, edit: Edit<'_>) -> Result<(), StoreError>;
 
-    /// Whether writes succeed, as far as is known. Tries another write if the last one failed.
+    /// Checks that writes succeed, as far as is known. Tries another write if the last one failed.
     fn writable(&self) -> Result<(), StoreError>;
 }
 
-/// Where the semaphores are kept. Clones are the same.
+/// The backend that persists the local semaphores. Clones refer to the same data.
 #[derive(Clone, Debug)]
 pub(super) enum Storage {
-    /// A file, which other processes may change, too.
+    /// A file, which other processes may also change.
     File(PathBuf),
-    /// A database of this process alone.
+    /// A database that only this process uses.
     Database(Arc<dyn Database>),
 }
 
 impl Storage {
-    /// What it holds now.
+    /// Returns the current lock data.
     pub(super) fn read(&self) -> Result<Arc<Content>, StoreError> {
         match self {
             Self::File(path) => file::read(path).map(Arc::new),
@@ -38,7 +40,7 @@ impl Storage {
         }
     }
 
-    /// Whether it can be written, as far as is known without a change.
+    /// Checks that the backend is writable, as far as is known without changing the data.
     pub(super) fn writable(&self) -> Result<(), StoreError> {
         match self {
             Self::File(_) => Ok(()),
@@ -46,7 +48,8 @@ impl Storage {
         }
     }
 
-    /// Changes it as `edit` says; no write when nothing changes. Durable when it returns.
+    /// Applies `edit` to the lock data and stores the result durably before returning. Writes
+    /// nothing if the data is unchanged.
     pub(super) fn change<T: Default>(
         &self,
         edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
