@@ -1,4 +1,4 @@
-//! What happens to the members, and its end.
+//! Injects faults into the etcd members of a test cluster, and reverts them.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Lane {
-    /// Lets the accidents happen one after the other, and ends each.
+    /// Injects the cluster faults in order, reverting each before the next.
     pub async fn accidents(&mut self, prefix: &str, accidents: &[Accident]) {
         for accident in accidents {
             sleep(accident.after).await;
@@ -85,7 +85,8 @@ impl Lane {
         }
     }
 
-    /// Opens or closes the roads to the other members, also those back when `both`.
+    /// Opens or blocks the routes from `member` to the other etcd members, and the return routes
+    /// too if `both_directions` is set.
     fn roads(&self, member: usize, both: bool, open: bool) {
         for other in (0..3).filter(|other| *other != member) {
             self.net.road(member, other, open);
@@ -95,7 +96,8 @@ impl Lane {
         }
     }
 
-    /// Compacts all that the observer has seen, and tidies up one member's file.
+    /// Compacts etcd's history up to the revision that the observer has seen, and sometimes
+    /// defragments one member.
     async fn compact(&self, accident: &Accident) {
         let mut client = self.raw.client();
         let physical = CompactionOptions::new().with_physical();
@@ -150,8 +152,8 @@ fn told(who: Who, how: How) -> &'static str {
     }
 }
 
-/// Makes every sync of a process to disk take so many milliseconds more.
-#[expect(clippy::disallowed_methods, reason = "the test's own processes")]
+/// Delays every `fsync` and `fdatasync` of process `pid` by `millis` milliseconds, using strace.
+#[expect(clippy::disallowed_methods, reason = "the test starts its own helper processes")]
 fn slow_disk(pid: u32, millis: u64) -> Child {
     let slower = format!("inject=fdatasync,fsync:delay_enter={}", millis * 1000);
     Command::new("strace")
@@ -159,10 +161,10 @@ fn slow_disk(pid: u32, millis: u64) -> Child {
         .args(["-o", "/dev/null", "-p", &pid.to_string()])
         .stderr(Stdio::null())
         .spawn()
-        .expect("strace of the package strace")
+        .expect("cannot run strace; install the package strace")
 }
 
-/// Ends it in a way that lets its process go on.
+/// Stops strace with SIGTERM, so that the traced process keeps running.
 fn end(mut slow: Child) {
     let _ = kill_process(Pid::from_child(&slow), Signal::TERM);
     slow.wait().unwrap();

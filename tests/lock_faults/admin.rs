@@ -1,4 +1,5 @@
-//! People who set, halt, lock and unlock while agents wait.
+//! A simulated administrator who changes the slot limit, halts groups, and locks and unlocks slots
+//! while agents wait.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
     scribe::Scribe,
 };
 
-/// A node id that only an admin locks.
+/// The node id for slots that the administrator takes manually. No agent uses it.
 const HAND: &str = "by-hand";
 
 pub struct Admin {
@@ -31,7 +32,8 @@ impl Admin {
         Self { scene, store, scribe }
     }
 
-    /// Does these deeds, and undoes what would keep others waiting.
+    /// Performs the administrator's planned actions, and reverts those that would keep agents
+    /// waiting.
     pub async fn act(mut self, deeds: Vec<(Duration, String, Deed)>) -> Done {
         for (after, group, deed) in deeds {
             sleep(after).await;
@@ -83,7 +85,7 @@ impl Admin {
         let change = by_admin(op);
         let order = || async {
             match self.store.admin(group, &change).await {
-                // Full, halted, or locked already: no is an answer.
+                // A refusal (group full, halted, or already locked) is a valid outcome.
                 Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
                 Err(error) => Err(error),
             }
@@ -93,7 +95,8 @@ impl Admin {
         Ok(())
     }
 
-    /// A machine with a cloned id gives back and leaves what is not its own.
+    /// Simulates a machine with a cloned node id that tries to release another agent's slot and
+    /// remove its ticket.
     async fn clone_of(&self, agent: usize) -> Result<(), String> {
         let (node, zero) = (name(agent), Duration::ZERO);
         let groups = &self.scene.plan.agents[agent].groups;
@@ -114,7 +117,7 @@ fn told(deed: &Deed) -> &'static str {
         Deed::TimedHalt => "admin halts for a second",
         Deed::Unlock(_) => "admin unlocks",
         Deed::Lock(_) => "admin locks and unlocks by hand",
-        Deed::Clone(_) => "clone gives back and leaves in another's name",
+        Deed::Clone(_) => "clone releases and leaves under another agent's id",
     }
 }
 

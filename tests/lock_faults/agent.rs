@@ -1,4 +1,5 @@
-//! A node that wants its turns, and meets with what its life has in store.
+//! A simulated agent that acquires and releases lock slots while suffering the crashes and network
+//! faults in its plan.
 
 use std::{future::Future, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -23,14 +24,14 @@ use crate::{
     scribe::Scribe,
 };
 
-/// What a call may take at one member.
+/// The timeout for one call to one etcd member.
 const DEADLINE: Duration = Duration::from_millis(400);
-/// Tickets of waiters that fell silent live so long.
+/// How long a queue ticket survives after its waiter stops renewing it.
 const TICKET: Duration = Duration::from_secs(1);
-/// A pause after a call that failed, as a node with work to wait for makes.
+/// The delay before a simulated agent retries a failed call.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A store as an agent has it after a start.
+/// Creates a lock store without cached state, like that of a freshly started agent.
 pub fn store(endpoints: &[String], prefix: &str) -> SlotStore {
     let store = EtcdStore::new(&Access::open(endpoints, DEADLINE), prefix);
     SlotStore::Etcd(store.with_ticket_lease(TICKET))
@@ -52,10 +53,8 @@ pub fn by_admin(op: AdminOp) -> Change {
     Change { op, by: "an admin".to_owned(), reason: "because".to_owned() }
 }
 
-/// Asks until the store can be reached.
-///
-/// # Errors
-/// When it says that asking again is vain.
+/// Repeats `request` while the store is unreachable. Any other error is returned, prefixed with
+/// `context`.
 pub async fn insist<T, F: Future<Output = Result<T, StoreError>>>(
     what: &str,
     ask: impl Fn() -> F,
@@ -69,7 +68,7 @@ pub async fn insist<T, F: Future<Output = Result<T, StoreError>>>(
     }
 }
 
-/// Polls so many times, then drops: the process was killed.
+/// Simulates a killed process by dropping `future` after it has been polled `polls` times.
 async fn mortal<T>(future: impl Future<Output = T>, polls: Option<u64>) -> Option<T> {
     let mut future = pin!(future);
     let mut left = polls.unwrap_or(u64::MAX);
@@ -91,7 +90,7 @@ pub struct Agent {
     nonce: String,
     groups: Vec<String>,
     endpoints: Vec<String>,
-    /// Its way to etcd, while it has one of its own.
+    /// The fault-injecting proxies between this agent and etcd, if its plan has a network fault.
     road: Option<(Arc<Road>, Vec<Proxy>)>,
     scribe: Scribe,
 }
@@ -112,18 +111,18 @@ impl Agent {
             endpoints = proxies.iter().map(Proxy::url).collect();
             road = Some((shared, proxies));
         }
-        // Not everybody asks the same member first.
+        // Spread the agents over the etcd members.
         let first = index % endpoints.len();
         endpoints.rotate_left(first);
         let (name, nonce) = (name(index), nonce(index));
         Self { scene, index, name, nonce, groups, endpoints, road, scribe }
     }
 
-    /// Goes through `life`, and answers the way to etcd that it had, on which something may still
-    /// be going on; an error says what should not have happened.
+    /// Runs the agent's plan. Returns its proxies, which must outlive it because a delayed request
+    /// may still be in flight. An error describes a violated expectation.
     pub async fn live(mut self, life: Life) -> Result<Vec<Proxy>, String> {
         let trouble = self.trouble(life.road.as_ref());
-        // A request that is late may do harm when its agent has long had its turns.
+        // A delayed request can still do harm long after its agent has finished.
         let late = matches!(life.road, Some(Trouble::Late(..)));
         let road = self.road.as_ref().map(|(road, _)| road.clone());
         let roads = self.road.as_mut().map(|(_, roads)| std::mem::take(roads)).unwrap_or_default();
@@ -150,7 +149,7 @@ impl Agent {
         Ok(roads)
     }
 
-    /// What goes on on the road beside it, until it is over.
+    /// Arms the agent's network fault, and returns a future that drives it to completion.
     fn trouble(&self, trouble: Option<&Trouble>) -> impl Future<Output = ()> + use<> {
         let road = self.road.as_ref().map(|(road, _)| road.clone());
         let (trouble, scene) = (trouble.cloned(), self.scene.clone());
@@ -194,7 +193,7 @@ impl Agent {
         store(&self.endpoints, &self.scene.prefix)
     }
 
-    /// One turn; false when the agent is no more.
+    /// Acquires, holds and releases a slot once. Returns false if the agent was killed permanently.
     async fn turn(&mut self, turn: &Turn) -> Result<bool, String> {
         self.scribe.declare(&Intent::Acquire).await;
         let Some(token) = self.acquire(turn).await? else {
@@ -208,7 +207,8 @@ impl Agent {
         Ok(true)
     }
 
-    /// Gets a slot, over deaths; `None` when the agent left the queue, or died, without one.
+    /// Acquires a slot, restarting after simulated kills. Returns `None` if the agent left the
+    /// queue or died without a slot.
     async fn acquire(&mut self, turn: &Turn) -> Result<Option<Token>, String> {
         let claim = claim(&self.name, &self.nonce);
         let mut death = turn.killed.clone();
@@ -237,7 +237,7 @@ impl Agent {
         }
     }
 
-    /// Lets `future` run until it is done, or until the moment of death.
+    /// Runs `future` until it completes or the agent's kill point is reached.
     async fn until<T>(&self, death: Option<Moment>, future: impl Future<Output = T>) -> Option<T> {
         match (death, &self.road) {
             (Some(Moment::Poll(polls)), _) => mortal(future, Some(polls)).await,
@@ -266,8 +266,8 @@ impl Agent {
         Ok(token)
     }
 
-    /// An admin looks after a node that never comes back: its ticket goes by itself, a slot that it
-    /// may have got does not.
+    /// Cleans up after a permanently dead agent, as an administrator would: its ticket expires by
+    /// itself, but a slot that it got must be unlocked manually.
     async fn bury(&mut self) -> Result<(), String> {
         let admin = format!("admin-of-{}", self.name);
         let mut scribe = Scribe::of(&self.scene.raw, &self.scene.prefix, &admin);
@@ -292,7 +292,8 @@ impl Agent {
         }
     }
 
-    /// Another run of the agent finds the slot it holds.
+    /// Simulates a restart of the agent, and checks that it finds its slot with the same fencing
+    /// token.
     async fn restart(&self, token: Token) -> Result<(), String> {
         self.scene.tally.count("agent killed while it held");
         let store = self.store();
@@ -314,7 +315,7 @@ impl Agent {
                 Some(Ok(())) => break,
                 Some(Err(StoreError::Unreachable { .. })) => sleep(PAUSE).await,
                 Some(Err(error)) => return Err(format!("{} releases: {error}", self.name)),
-                None => self.scene.tally.count("agent killed while it gave back"),
+                None => self.scene.tally.count("agent killed while it released"),
             }
         }
         if !turn.settle.is_zero() {

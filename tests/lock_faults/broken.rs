@@ -1,4 +1,5 @@
-//! Histories with something wrong in them, to show that each wrong is found.
+//! Tests the trace checker with hand-written etcd histories, each of which violates one rule of the
+//! lock.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::agent::claim;
 const PREFIX: &str = "/p";
 const LEASE: i64 = 7;
 
-/// A history that is told step by step.
+/// Builds a synthetic etcd history, one revision at a time.
 #[derive(Default)]
 struct Story {
     trace: Trace,
@@ -21,7 +22,7 @@ struct Story {
 }
 
 impl Story {
-    /// Writes a key in the next revision, under a lease unless that is 0.
+    /// Writes a key in the next revision. A `lease` of 0 means no lease.
     fn put(&mut self, key: &str, value: impl Into<Vec<u8>>, lease: i64) {
         let key = format!("{PREFIX}/{key}");
         let create = *self.created.entry(key.clone()).or_insert(self.now + 1);
@@ -36,7 +37,7 @@ impl Story {
         self.trace.entry(self.now + 1).or_default().push(change);
     }
 
-    /// Ends the revision.
+    /// Completes the current etcd revision and returns its number.
     fn done(&mut self) -> i64 {
         self.now += 1;
         self.now
@@ -48,7 +49,7 @@ impl Story {
         self.done();
     }
 
-    /// Puts a group's semaphore, and tells of it in the history.
+    /// Writes a group's changed semaphore, together with a history entry.
     fn semaphore(&mut self, group: &str, change: impl Fn(&mut Slots)) {
         let mut slots = self.slots.remove(group).unwrap_or_default();
         change(&mut slots);
@@ -66,7 +67,7 @@ impl Story {
         );
     }
 
-    /// `node` stands in the queues of `groups`.
+    /// Adds `node` to the queues of `groups`, in one revision.
     fn queues(&mut self, groups: &[&str], node: &str) {
         self.intends(node, &Intent::Acquire);
         for group in groups {
@@ -75,7 +76,7 @@ impl Story {
         self.done();
     }
 
-    /// Everything an admission writes for one group.
+    /// Makes all the writes that give `node` a slot in one group.
     fn enter(&mut self, group: &str, node: &str) {
         self.semaphore(group, |slots| slots.holders.push(claim(node, node)));
         self.put(&format!("groups/{group}/holder/{node}"), node, 0);
@@ -89,7 +90,7 @@ impl Story {
         self.done()
     }
 
-    /// Everything a release writes for one group.
+    /// Makes all the writes that release the slot of `node` in one group.
     fn exit(&mut self, group: &str, node: &str) {
         self.semaphore(group, |slots| slots.holders.retain(|h| h.node != node));
         self.delete(&format!("groups/{group}/holder/{node}"));
@@ -144,7 +145,8 @@ fn overdue_holders_that_are_passed_by_do_not_count_as_far_as_that_is_allowed() {
     story.told(Rules { quarantine: 1, ..STRICT }).unwrap();
 }
 
-/// A wrong, the words it is found by, and how it comes about after `a` and then `b` have queued.
+/// An expected violation message, and the steps that cause it after `a` and then `b` have joined
+/// the queue.
 type Wrong = (&'static str, fn(&mut Story));
 
 const WRONGS: [Wrong; 26] = [

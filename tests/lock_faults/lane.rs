@@ -1,4 +1,5 @@
-//! A cluster of its own that takes one round after the other.
+//! A lane is a private etcd cluster that runs test rounds one after another. Several lanes run in
+//! parallel.
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
@@ -12,13 +13,14 @@ use crate::{
     tally::Tally,
 };
 
-/// Members of a cluster.
 const MEMBERS: usize = 3;
-/// Quick elections, and heartbeats as rare as etcd allows beside them: they cost more than all else.
+/// etcd flags for fast elections, with heartbeats as rare as etcd then allows, because heartbeats
+/// are the test's largest cost.
 const PACE: [&str; 4] = ["--heartbeat-interval", "40", "--election-timeout", "200"];
 
 pub struct Lane {
-    // Dropped in this order: members end before their namespaces.
+    // Fields are dropped in this order, so the etcd members stop before their network namespaces
+    // are removed.
     pub observer: Observer,
     pub cluster: Cluster,
     pub net: Net,
@@ -49,13 +51,14 @@ impl Lane {
     }
 }
 
-/// Members' data is in memory where that can be had: a disk is slowed down when it is to be slow.
+/// Returns the parent directory for etcd's data, in RAM if possible. A slow disk is injected only
+/// where a round asks for one.
 fn memory() -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     if memory.is_dir() { memory } else { std::env::temp_dir() }
 }
 
-/// Removes what processes that are no more have left.
+/// Removes the network namespaces and data directories that dead test processes left behind.
 pub fn sweep() {
     netns::sweep();
     for orphan in netns::orphans(&memory()) {
@@ -63,7 +66,7 @@ pub fn sweep() {
     }
 }
 
-/// Runs the rounds that `take` gives, on a cluster of its own.
+/// Starts a private etcd cluster, and runs one round on it for each seed that `next_seed` returns.
 pub fn run(number: usize, take: impl Fn() -> Option<u64>, tally: &Tally) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -77,7 +80,7 @@ pub fn run(number: usize, take: impl Fn() -> Option<u64>, tally: &Tally) {
     });
 }
 
-/// Says which round it was that panicked.
+/// A drop guard that records the seed of a round that panics.
 struct Named<'a>(u64, &'a Tally);
 
 impl Drop for Named<'_> {
@@ -89,5 +92,5 @@ impl Drop for Named<'_> {
 }
 
 fn again(seed: u64) -> String {
-    format!("again: LOCK_FAULTS_SEED={seed} LOCK_FAULTS_ROUNDS=1")
+    format!("to repeat it: LOCK_FAULTS_SEED={seed} LOCK_FAULTS_ROUNDS=1")
 }

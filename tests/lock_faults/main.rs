@@ -1,7 +1,9 @@
-//! The reboot lock on three real etcd members that die, freeze, are cut off and slowed down, with
-//! agents that are killed between any two calls: seeded rounds, each judged by etcd's own history.
+//! Fault-injection test of the reboot lock. Three real etcd members are killed, frozen, partitioned
+//! and slowed down, while simulated agents are killed between any two calls. Each round is
+//! generated from a seed and checked against etcd's own history.
 //!
-//! `LOCK_FAULTS_SEED` and `LOCK_FAULTS_ROUNDS` run other rounds, or one of them again.
+//! `LOCK_FAULTS_SEED` and `LOCK_FAULTS_ROUNDS` select the rounds, for example to repeat one that
+//! failed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -23,9 +25,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::tally::Tally;
 
-/// Rounds in all.
+/// The number of test rounds, unless `LOCK_FAULTS_ROUNDS` is set.
 const ROUNDS: u64 = 1000;
-/// Clusters that take rounds at the same time. Rounds wait more than they work.
+/// The number of etcd clusters that run rounds in parallel. Rounds spend most of their time
+/// waiting.
 const LANES: usize = 4;
 
 fn setting<T: FromStr>(name: &str) -> Option<T> {
@@ -54,7 +57,7 @@ fn the_lock_keeps_its_promises_whatever_fails() {
         let threads: Vec<_> = (0..lanes)
             .map(|lane| named(lane).spawn_scoped(scope, move || run(lane)).unwrap())
             .collect();
-        // A panic is in the tally.
+        // A panic in a lane has already been recorded as a failure, so ignore the result.
         for thread in threads {
             drop(thread.join());
         }

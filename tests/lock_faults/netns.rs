@@ -1,7 +1,7 @@
-//! Network namespaces: a bridge in one, and members of a cluster each in one of their own.
+//! Network namespaces for a test cluster: one for a bridge, and one for each etcd member.
 //!
-//! Their names carry the id of the process that made them. They go when the value goes, and what a
-//! killed process left goes when the next one begins.
+//! The namespaces' names include the id of the process that created them. They are removed on drop;
+//! those of a killed process are removed by the next test run.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -14,14 +14,15 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 const NAMED: &str = "/run/netns";
 const BRIDGE: &str = "br0";
 
-/// A bridge and what hangs on it, with addresses in 192.0.2.0/24 that are nobody's outside.
+/// A bridge with the etcd members' namespaces attached. It uses 192.0.2.0/24, which is reserved for
+/// documentation.
 pub struct Net {
     hub: String,
     members: Vec<String>,
 }
 
 impl Net {
-    /// `lane` tells several of one process apart.
+    /// Creates the namespaces and the bridge. `lane` distinguishes the networks of one process.
     pub fn new(lane: usize, members: usize) -> Self {
         let name = |what: &str| format!("{}{lane}-{what}", own());
         let net = Self {
@@ -46,33 +47,36 @@ impl Net {
         net
     }
 
-    /// The address of a member.
+    /// Returns the IP address of the etcd member with this index.
     pub fn address(index: usize) -> String {
         format!("192.0.2.{}", 11 + index)
     }
 
-    /// The namespace of a member, as a file to enter it by.
+    /// Returns the path of an etcd member's network namespace file.
     pub fn member(&self, index: usize) -> String {
         format!("{NAMED}/{}", self.members[index])
     }
 
-    /// Takes this thread, and those it starts from now on, to the bridge.
+    /// Moves this thread, and the threads that it starts later, into the bridge's network
+    /// namespace.
     pub fn enter(&self) {
         let space = File::open(format!("{NAMED}/{}", self.hub)).unwrap();
         move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     }
 
-    /// Pulls a member's plug, or puts it back. What it is sent meanwhile is lost without a word.
+    /// Takes an etcd member's network link down or up. While it is down, packets are dropped
+    /// silently.
     pub fn plug(&self, index: usize, plugged: bool) {
         let state = if plugged { "up" } else { "down" };
         ip(&["-n", &self.hub, "link", "set", &port(index), state]);
     }
 
-    /// Whether one member can send to another. It is told at once when it cannot.
+    /// Allows or blocks traffic from one etcd member to another. A blocked sender gets an immediate
+    /// "unreachable" error.
     pub fn road(&self, from: usize, to: usize, open: bool) {
         let (space, to) = (&self.members[from], &Self::address(to));
         if open {
-            // It may be open already.
+            // The blocking route may not exist, so ignore errors.
             let _ = try_ip(&["-n", space, "route", "delete", "unreachable", to]);
         } else {
             ip(&["-n", space, "route", "replace", "unreachable", to]);
@@ -88,31 +92,31 @@ impl Drop for Net {
     }
 }
 
-/// What the names of everything that this process leaves lying about begin with.
+/// Returns the name prefix of all namespaces and directories that this process creates.
 pub fn own() -> String {
     format!("lkfaults-{}-", std::process::id())
 }
 
-/// Names in a directory that belong to processes that are no more.
+/// Returns the names in `dir` that were created by test processes that have exited.
 pub fn orphans(dir: &Path) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let orphan = |name: &String| {
         let pid = name.strip_prefix("lkfaults-").and_then(|rest| rest.split('-').next());
-        // A process that is dead, but not buried yet, has no program either.
+        // A zombie process has no `exe` link either, so it counts as exited.
         pid.is_some_and(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).is_err())
     };
     names.filter(orphan).collect()
 }
 
-/// Removes the namespaces that processes that are no more have left.
+/// Removes the network namespaces that dead test processes left behind.
 pub fn sweep() {
     for space in orphans(Path::new(NAMED)) {
         remove(&space);
     }
 }
 
-/// Ends what runs in a namespace of ours, and removes it.
+/// Kills the processes in one of the test's network namespaces, and deletes the namespace.
 fn remove(space: &str) {
     for pid in try_ip(&["netns", "pids", space]).unwrap_or_default().split_whitespace() {
         if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw) {
@@ -120,7 +124,7 @@ fn remove(space: &str) {
         }
     }
     if let Err(why) = try_ip(&["netns", "delete", space]) {
-        eprintln!("{space} is left behind: {why}");
+        eprintln!("cannot delete the network namespace {space}: {why}");
     }
 }
 
@@ -134,9 +138,9 @@ fn ip(args: &[&str]) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test's own processes")]
+#[expect(clippy::disallowed_methods, reason = "the test starts its own helper processes")]
 fn try_ip(args: &[&str]) -> Result<String, String> {
-    let done = Command::new("ip").args(args).output().expect("ip of the package iproute2");
+    let done = Command::new("ip").args(args).output().expect("cannot run ip; install the package iproute2");
     if done.status.success() {
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
     } else {

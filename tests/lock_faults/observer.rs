@@ -1,4 +1,4 @@
-//! Somebody beside the lock who writes down everything that happens in etcd.
+//! Records every change in etcd with an independent watch, for checking after each round.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,10 +8,11 @@ use support::trace::{Trace, take};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A member that says nothing for this long may be cut off: another one is watched.
+/// An etcd member that sends nothing for this long may be partitioned, so the observer switches to
+/// another.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// Watches all keys there are, at whichever member answers.
+/// Records changes to all etcd keys, by watching any member that responds.
 pub struct Observer {
     trace: Arc<Mutex<Trace>>,
     seen: watch::Receiver<i64>,
@@ -19,7 +20,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Sees everything that is written after this.
+    /// Starts recording all changes in etcd from revision `from`.
     pub fn start(endpoints: &[String], from: i64) -> Self {
         let trace = Arc::new(Mutex::new(Trace::new()));
         let (tell, seen) = watch::channel(from - 1);
@@ -27,24 +28,24 @@ impl Observer {
         let task = tokio::spawn(async move {
             for member in endpoints.iter().cycle() {
                 let _ = listen(member, &book, &tell).await;
-                // Members that are down say so at once.
+                // A member that is down refuses at once, so pause to avoid a busy loop.
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
         Self { trace, seen, task }
     }
 
-    /// The newest revision seen.
+    /// Returns the newest etcd revision that has been recorded.
     pub fn seen(&self) -> i64 {
         *self.seen.borrow()
     }
 
-    /// Returns when everything up to `revision` is written down.
+    /// Waits until all changes up to `revision` have been recorded.
     pub async fn until(&mut self, revision: i64) {
-        self.seen.wait_for(|seen| *seen >= revision).await.expect("the observer lives");
+        self.seen.wait_for(|seen| *seen >= revision).await.expect("the observer task is running");
     }
 
-    /// What was seen so far under `prefix`. The rest is forgotten.
+    /// Returns the recorded changes to keys under `prefix`, and discards all others.
     pub fn take(&self, prefix: &str) -> Trace {
         let mut trace = std::mem::take(&mut *self.trace.lock().unwrap());
         trace.retain(|_, changes| {
@@ -68,7 +69,7 @@ async fn listen(member: &str, book: &Mutex<Trace>, tell: &watch::Sender<i64>) ->
         .with_timeout(SILENCE * 2);
     let mut client = Client::connect([member], Some(options)).await?;
     let everything = WatchOptions::new().with_all_keys().with_start_revision(*tell.borrow() + 1);
-    let late = |_| Error::WatchError("silence".into());
+    let late = |_| Error::WatchError("timed out".into());
     let watch = client.watch("", Some(everything));
     let mut stream = tokio::time::timeout(SILENCE, watch).await.map_err(late)??;
     loop {

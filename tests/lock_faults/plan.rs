@@ -1,93 +1,99 @@
-//! What happens in a round, drawn from its seed.
+//! Generates the plan of a test round from its seed: the agents, the administrator's actions and
+//! the faults.
 
 use std::time::Duration;
 
 use support::dice::Dice;
 
-/// A round.
+/// The plan of one fault-injection round.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The groups there are, and their `max`.
+    /// The lock groups, each with its number of slots.
     pub groups: Vec<(String, u32)>,
     pub agents: Vec<Life>,
-    /// What is done to which group.
+    /// The administrator's actions, each with its delay and lock group.
     pub admin: Vec<(Duration, String, Deed)>,
     pub accidents: Vec<Accident>,
 }
 
-/// What an agent goes through.
+/// The planned behaviour of one simulated agent.
 #[derive(Clone, Debug)]
 pub struct Life {
     pub begins: Duration,
     pub groups: Vec<String>,
     pub turns: Vec<Turn>,
-    /// The agent's way to etcd, when it is not straight.
+    /// An optional fault on the agent's connection to etcd.
     pub road: Option<Trouble>,
 }
 
-/// One time to hold a slot.
+/// One acquisition and release of a lock slot by a simulated agent.
 #[derive(Clone, Debug)]
 pub struct Turn {
-    /// The acquire is killed at some moment, and then this happens.
+    /// If set, when the agent is killed while acquiring the slot, and what it does afterwards.
     pub killed: Option<(Moment, Fate)>,
     pub holds: Duration,
-    /// The agent is killed while it holds, and looks for its slot when it is back.
+    /// Whether the agent is killed while it holds the slot, and has to find the slot again after
+    /// its restart.
     pub restarts: bool,
-    /// The release is killed when it has been polled so often, and tried again.
+    /// If set, the release future is dropped after this many polls and then retried.
     pub release_killed: Option<u64>,
     pub settle: Duration,
 }
 
-/// When an agent is killed.
+/// The point at which a simulated agent is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// When what it does has been polled so often.
+    /// After the agent's future has been polled this many times.
     Poll(u64),
-    /// When the accident on its road has happened.
+    /// As soon as the agent's network fault has been triggered.
     Accident,
 }
 
-/// What becomes of an agent that was killed while it waited.
+/// The behaviour of an agent after it was killed while waiting for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It is started again and goes on.
+    /// The agent restarts and continues to wait.
     Again,
-    /// It is started again and leaves, and is killed once more meanwhile.
+    /// The agent restarts and leaves the queue. If a poll count is given, it is killed again while
+    /// leaving.
     Leaves(Option<u64>),
-    /// It never comes back.
+    /// The agent never restarts.
     Dies,
 }
 
-/// An agent's way to etcd.
+/// A fault on one agent's connection to etcd.
 #[derive(Clone, Debug)]
 pub enum Trouble {
-    /// Everything takes this long, in each direction.
+    /// All traffic is delayed by this long in each direction.
     Slow(Duration),
-    /// The reply to the request with this in it is lost, and later ones on the same connections.
+    /// The reply to the request that contains this text is lost, as are later replies on the same
+    /// connections.
     ReplyLost(&'static str),
-    /// The request with this in it arrives this much later, when its client has long given up.
+    /// The request that contains this text is delayed by this long, typically until its client has
+    /// timed out.
     Late(&'static str, Duration),
-    /// All connections are cut, again and again: every watch is lost.
+    /// All connections are cut repeatedly at this interval, which ends every watch.
     Cut(Duration),
 }
 
-/// What an admin does.
+/// An action of the simulated administrator.
 #[derive(Clone, Debug)]
 pub enum Deed {
     SetMax(u32),
-    /// Halts the group for so long, and resumes it.
+    /// Halts the group, and resumes it after this long.
     Halt(Duration),
-    /// Halts the group for a second, by etcd's clock.
+    /// Halts the group for one second, measured by an etcd lease.
     TimedHalt,
-    /// Takes away whatever an agent has.
+    /// Forcibly frees the slot of the agent with this index, if it holds one.
     Unlock(usize),
-    /// Locks by hand for so long.
+    /// Takes a slot manually, and frees it after this long.
     Lock(Duration),
-    /// Not an admin at all: a machine with a cloned id gives back and leaves in another's name.
+    /// A machine with this agent's cloned node id tries to release its slot and remove its ticket.
+    /// This is not a real administrative action.
     Clone(usize),
 }
 
-/// Something happens to the members.
+/// A fault in the etcd cluster, with its start delay and duration.
 #[derive(Clone, Debug)]
 pub struct Accident {
     pub after: Duration,
@@ -95,42 +101,44 @@ pub struct Accident {
     pub what: What,
 }
 
-/// Which member.
+/// Selects the etcd member that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
     Leader,
     Follower,
 }
 
-/// How members are made useless.
+/// The way in which an etcd member fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
     Killed,
-    /// They stand still, and their connections with them.
+    /// The member's process is suspended, and its connections stay open without responding.
     Frozen,
-    /// Nothing they are sent arrives, nor what they send.
+    /// The member's network link is down, so all its traffic is dropped silently.
     Unplugged,
-    /// They cannot reach other members nor be reached by them, and are told so.
+    /// The member is partitioned from the other members in both directions, with immediate
+    /// "unreachable" errors.
     CutOff,
-    /// They cannot send to other members.
+    /// The member cannot send to the other members, but their routes to it stay open.
     Mute,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
     One(Who, How),
-    /// Two of three.
+    /// Two of the three etcd members fail, so the quorum is lost.
     Quorum(How),
-    /// Every write to disk takes so many milliseconds more.
+    /// Every disk sync of the member is delayed by this many milliseconds.
     SlowDisk(Who, u64),
     Compaction,
-    /// Leadership goes to another member, as before a planned reboot.
+    /// Leadership moves to another etcd member, as before a planned reboot.
     LeadershipMoved,
-    /// Tickets lose their leases, as after a partition.
+    /// The leases of all queue tickets are revoked, as after a network partition.
     LeasesRevoked,
 }
 
-/// Parts of requests: of one that admits or releases, of one that puts a ticket.
+/// Substrings that identify etcd requests: the first an admission or release, the second a ticket
+/// write.
 const WRITES: [&str; 2] = ["\"holders\":[", "\"nonce\":\"nonce-"];
 
 impl Plan {
@@ -149,7 +157,8 @@ impl Plan {
         }
     }
 
-    /// No waiter may have been silent for as long as its ticket lives.
+    /// Returns whether the round has no fault that could keep a waiter from renewing its ticket in
+    /// time.
     pub fn calm(&self) -> bool {
         let quiet = |life: &Life| {
             life.road.is_none() && life.turns.iter().all(|turn| turn.killed.is_none())
@@ -158,7 +167,7 @@ impl Plan {
         self.accidents.iter().all(harmless) && self.agents.iter().all(quiet)
     }
 
-    /// Whether an admin may take away what this agent holds.
+    /// Returns whether the administrator may forcibly unlock this agent's slot during the round.
     pub fn unlocks(&self, agent: usize) -> bool {
         self.admin.iter().any(|(_, _, deed)| matches!(deed, Deed::Unlock(other) if *other == agent))
     }
@@ -175,7 +184,8 @@ impl Life {
         if matches!(road, Some(Trouble::Late(..) | Trouble::ReplyLost(_))) && dice.percent(50) {
             turns[0].killed = Some((Moment::Accident, Fate::draw(dice)));
             if dice.percent(50) {
-                // The last of all: nothing that others do stands in the way of what comes late.
+                // Start this agent last, so that no other agent's write invalidates its delayed
+                // request.
                 turns.truncate(1);
                 begins = dice.millis(30..=120);
             }

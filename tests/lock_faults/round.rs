@@ -1,4 +1,5 @@
-//! One round: everybody and everything at once, then the judgement.
+//! Runs one test round: agents, administrator and faults run concurrently, and etcd's history is
+//! then checked against the lock's rules.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -21,11 +22,12 @@ use crate::{
     tally::{Sound, Tally},
 };
 
-/// Everybody must have had its turns this long after the last accident has ended: far more than any
-/// pause between two attempts, and less than the time after which a waiter looks again unasked.
+/// All agents must finish within this time after the last fault has ended. It is far longer than
+/// any retry delay, and shorter than the interval at which a waiter reads the lock again without a
+/// watch event.
 const BOUND: Duration = Duration::from_secs(40);
 
-/// Where a round takes place.
+/// The plan, etcd connection and statistics that all actors of a round share.
 pub struct Scene {
     pub plan: Plan,
     pub prefix: String,
@@ -35,13 +37,12 @@ pub struct Scene {
     pub tally: Tally,
 }
 
-/// How somebody's part ends: with the ways to etcd that stay until the round is over.
+/// The result of an agent's or administrator's task: the proxies that must stay open until the
+/// round ends.
 pub type Done = Result<Vec<Proxy>, String>;
 
-/// Runs the round of this seed.
-///
-/// # Errors
-/// What went wrong, with all there is to find out why.
+/// Runs the round for `seed`. An error describes the failure, and includes the plan and etcd's
+/// history for debugging.
 pub async fn run(lane: &mut Lane, seed: u64) -> Result<(), String> {
     let plan = Plan::draw(seed);
     let scene = Arc::new(Scene {
@@ -54,7 +55,7 @@ pub async fn run(lane: &mut Lane, seed: u64) -> Result<(), String> {
     });
     let mut roads = Vec::new();
     let lived = timeout(BOUND * 2, live(lane, &scene, &mut roads)).await.unwrap_or_else(|_| {
-        Err(format!("the accidents do not end: not everything was fixed {:?} later", BOUND * 2))
+        Err(format!("the round did not finish: not all faults were reverted after {:?}", BOUND * 2))
     });
     let trace = whole_trace(lane, &scene.prefix).await;
     drop(roads);
@@ -71,7 +72,8 @@ pub async fn run(lane: &mut Lane, seed: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets it all happen; how long it went on after the last accident.
+/// Runs all actors and faults of the round. Returns how long the actors needed after the last fault
+/// ended.
 async fn live(
     lane: &mut Lane,
     scene: &Arc<Scene>,
@@ -97,13 +99,13 @@ async fn live(
     };
     timeout(BOUND, everybody)
         .await
-        .unwrap_or_else(|_| Err(format!("somebody still waits {BOUND:?} after all is fixed")))?;
+        .unwrap_or_else(|_| Err(format!("an actor is still waiting {BOUND:?} after the last fault ended")))?;
     let afterwards = fixed.elapsed();
     lane.cluster.ready().await;
     Ok(afterwards)
 }
 
-/// Everything that happened under `prefix`; removes it from etcd.
+/// Returns the complete history of the keys under `prefix`, and deletes those keys from etcd.
 async fn whole_trace(lane: &mut Lane, prefix: &str) -> Trace {
     let end = Txn::new().and_then([TxnOp::put(format!("{prefix}/end"), "", None)]);
     let end = lane.raw.txn(end).await.header().unwrap().revision();
@@ -128,7 +130,7 @@ fn judge(scene: &Scene, trace: &Trace) -> Result<Checked, String> {
             .all(|turn| turn.killed.as_ref().is_none_or(|(_, fate)| *fate == Fate::Again));
         let more = had > life.turns.len() && !plan.unlocks(index);
         if more || (full && had < life.turns.len()) {
-            return Err(format!("n{index} wanted {} turns and had {had}", life.turns.len()));
+            return Err(format!("n{index} was planned to get a slot {} times, but got one {had} times", life.turns.len()));
         }
     }
     let gone = |agent: &str| {
@@ -137,10 +139,10 @@ fn judge(scene: &Scene, trace: &Trace) -> Result<Checked, String> {
     };
     for (name, group) in &sound.fleet.groups {
         if !group.slots.holders.is_empty() {
-            return Err(format!("in the end {:?} hold {name}", group.slots.holders));
+            return Err(format!("at the end of the round, {:?} still hold slots of {name}", group.slots.holders));
         }
         if let Some(left) = group.tickets.keys().find(|agent| !gone(agent)) {
-            return Err(format!("in the end the ticket of {left} in {name} is left"));
+            return Err(format!("at the end of the round, {left} still has a ticket in {name}"));
         }
     }
     Ok(sound)

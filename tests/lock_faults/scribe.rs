@@ -1,4 +1,5 @@
-//! Whoever writes down what somebody is about to do, where etcd's history keeps it.
+//! Writes each test actor's next intended action to etcd, so that the trace checker sees it in
+//! order with the lock's own writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,10 +10,10 @@ use etcd_client::{
 };
 use support::trace::{Intent, intent_key};
 
-/// One attempt at one member takes no longer.
+/// The timeout for one attempt at one etcd member.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// A way to etcd that has no accidents of its own, and goes on until it gets through.
+/// An etcd client that bypasses the fault-injecting proxies, and retries until a request succeeds.
 pub struct Raw {
     members: Vec<Client>,
     preferred: AtomicUsize,
@@ -31,12 +32,12 @@ impl Raw {
         Arc::new(Self { members, preferred: AtomicUsize::new(0) })
     }
 
-    /// The client that answered last.
+    /// Returns the client of the etcd member that responded last.
     pub fn client(&self) -> Client {
         self.members[self.preferred.load(Ordering::SeqCst)].clone()
     }
 
-    /// May be done more than once.
+    /// Retries a transaction until it gets a response, so it may be executed more than once.
     pub async fn txn(&self, txn: Txn) -> TxnResponse {
         loop {
             let preferred = self.preferred.load(Ordering::SeqCst);
@@ -51,11 +52,11 @@ impl Raw {
     }
 }
 
-/// The scribe of one actor.
+/// Records the intended actions of one agent or administrator in etcd.
 pub struct Scribe {
     raw: Arc<Raw>,
     key: String,
-    /// Revision of the last thing written.
+    /// The etcd revision of the last intent that was written.
     last: i64,
 }
 
@@ -64,7 +65,8 @@ impl Scribe {
         Self { raw: raw.clone(), key: intent_key(prefix, who), last: 0 }
     }
 
-    /// Returns when it is written down. What was written in doubt before cannot come after it.
+    /// Writes `intent` to etcd and waits for confirmation. A revision guard keeps earlier,
+    /// unconfirmed writes from overwriting it.
     pub async fn declare(&mut self, intent: &Intent) {
         let value = serde_json::to_vec(intent).unwrap();
         loop {

@@ -1,4 +1,4 @@
-//! What happened over all rounds.
+//! Collects statistics and failures over all rounds of the fault-injection test.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Counts of all lanes.
+/// Statistics and failures, shared by all parallel test clusters.
 #[derive(Clone)]
 pub struct Tally {
     began: Instant,
@@ -21,17 +21,17 @@ struct Sums {
     lost_tickets: usize,
     revisions: usize,
     events: BTreeMap<&'static str, usize>,
-    /// Longest time from the last accident's end until everybody had had its turns.
+    /// The longest time in any round from the end of the last fault until all agents had finished.
     longest: Duration,
     failures: Vec<String>,
 }
 
-/// What a sound round was.
+/// The statistics of one round that passed.
 pub struct Sound {
     pub admissions: usize,
     pub lost_tickets: usize,
     pub revisions: usize,
-    /// From the last accident's end until everybody had had its turns.
+    /// The time from the end of the last fault until all agents had finished.
     pub afterwards: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Something happened.
+    /// Counts one occurrence of a named fault or action.
     pub fn count(&self, event: &'static str) {
         *self.sums.lock().unwrap().events.entry(event).or_default() += 1;
     }
@@ -78,10 +78,10 @@ impl fmt::Display for Tally {
         let sums = self.sums.lock().unwrap();
         let took = self.began.elapsed();
         let rate = f64::from(u32::try_from(sums.rounds).unwrap_or(u32::MAX)) / took.as_secs_f64();
-        writeln!(f, "{} sound rounds in {took:.1?}, {rate:.1} a second", sums.rounds)?;
+        writeln!(f, "{} rounds passed in {took:.1?}, {rate:.1} per second", sums.rounds)?;
         writeln!(
             f,
-            "{} revisions, {} admissions, {} tickets lost to a fault, all done at most {:.1?} after it",
+            "{} revisions, {} admissions, {} tickets lost to a fault, longest recovery {:.1?}",
             sums.revisions, sums.admissions, sums.lost_tickets, sums.longest
         )?;
         for (event, times) in &sums.events {
