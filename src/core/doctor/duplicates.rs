@@ -1,4 +1,4 @@
-//! Machines that share a machine id.
+//! `doctor` findings for machines that share a machine id.
 
 use super::finding::{Finding, trouble};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     fleet::{duplicates, overview::Fleet},
 };
 
-/// The commands that fix a duplicate machine id.
+/// Returns the commands that fix a duplicate machine id.
 pub(super) fn fixes() -> Vec<String> {
     vec![
         format!("{}  # as root on each clone, while it holds no slot", duplicates::NEW_MACHINE_ID),

@@ -1,4 +1,5 @@
-//! The etcd behind the lock: quorum, members, alarms, versions, size.
+//! `doctor` findings about the etcd cluster that stores the lock: quorum, members, alarms, versions
+//! and size.
 
 use super::{
     facts::Store,
@@ -6,12 +7,13 @@ use super::{
 };
 use crate::lock::quorum::{Alarm, Cluster, Leader, Member};
 
-/// The oldest etcd that is supported.
+/// The oldest supported etcd version, as major and minor number.
 const OLDEST: (u64, u64) = (3, 4);
-/// etcd's own quota when none is configured, in bytes.
+/// etcd's default database quota, in bytes.
 const QUOTA: u64 = 2 << 30;
 
-/// `on_node`: the examining machine is one of the fleet's nodes.
+/// Returns the findings about the etcd cluster. `on_node` is true if `doctor` runs on one of the
+/// fleet's machines.
 pub(super) fn examine(store: &Store, on_node: bool) -> Vec<Finding> {
     let cluster = match &store.cluster {
         Ok(cluster) => cluster,
@@ -36,7 +38,7 @@ pub(super) fn examine(store: &Store, on_node: bool) -> Vec<Finding> {
 }
 
 fn unreachable(store: &Store, why: &str) -> Finding {
-    let text = format!("no member of etcd can be asked: {why}; nothing begins until one answers");
+    let text = format!("no etcd member is reachable: {why}; no update starts until one responds");
     trouble("etcd-unreachable", text).fix([
         "systemctl status etcd  # on each machine with a member".to_owned(),
         format!("{} endpoint status", store.etcdctl),
@@ -51,8 +53,8 @@ fn quorum(store: &Store, cluster: &Cluster) -> Option<Finding> {
     let answering: Vec<&Member> = cluster.voters().filter(|m| m.answer.is_ok()).collect();
     if answering.len() >= needed {
         let text = format!(
-            "{} of etcd's {voters} voting members answer, and see no leader: they cannot reach one \
-             another, or an election is under way",
+            "{} of etcd's {voters} voting members respond, but see no leader: they cannot reach one another, \
+                or an election is under way",
             answering.len()
         );
         let peers: Vec<&str> =
@@ -73,16 +75,17 @@ fn quorum(store: &Store, cluster: &Cluster) -> Option<Finding> {
         None => format!("etcd's {voters} voting members"),
     };
     let text = format!(
-        "{} of {others} answer, {needed} are needed: nobody takes or gives back a slot until \
-         then. Slots that are held stay held, and what the machines run is not touched. Start the others \
-         if they exist; only if they are lost for good, and will never be started again, make the \
-         survivor a cluster of its own",
+        "{} of {others} respond, {needed} are needed: no machine can take or release a slot until the quorum \
+            is back. Held slots stay held, and running services are not affected. Start the other members if they \
+            still exist; only if they are permanently lost, and will never be started again, turn the survivor \
+            into a new single-member cluster",
         answering.len()
     );
     Some(trouble("quorum-lost", text).fix(recovery(store, cluster)))
 }
 
-/// Too little is known to call the quorum lost, and nothing is advised that would be wrong if it is not.
+/// Returns the finding for a quorum whose state is unknown. It suggests nothing that would harm a
+/// cluster that still has its quorum.
 fn unknown(store: &Store, cluster: &Cluster) -> Finding {
     let told = |member: &Member| match &member.answer {
         Ok(status) if status.leader == Leader::None => "sees no leader".to_owned(),
@@ -93,8 +96,8 @@ fn unknown(store: &Store, cluster: &Cluster) -> Finding {
     let each: Vec<String> =
         cluster.voters().map(|m| format!("{}: {}", m.title(), told(m))).collect();
     let text = format!(
-        "whether etcd has a quorum cannot be determined from here: {}. No member is lost because it cannot be \
-         asked: do not remove one, and do not begin a new cluster, before you know",
+        "cannot determine from here whether etcd has a quorum: {}. A member that cannot be queried may still \
+            be running: do not remove it or start a new cluster until you know",
         each.join("; ")
     );
     let members = cluster.voters().filter(|member| member.answer.is_err());
@@ -104,7 +107,8 @@ fn unknown(store: &Store, cluster: &Cluster) -> Finding {
         .fix([format!("{} endpoint health  # on a machine that reaches them all", store.etcdctl)])
 }
 
-/// First what brings the members back, then what goes on without them.
+/// Returns the commands for a lost quorum: first those that restart the missing members, then those
+/// that continue without them.
 fn recovery(store: &Store, cluster: &Cluster) -> Vec<String> {
     let silent = cluster.voters().filter(|member| member.answer.is_err());
     let mut commands: Vec<String> = silent
@@ -116,8 +120,9 @@ fn recovery(store: &Store, cluster: &Cluster) -> Vec<String> {
     commands
 }
 
-/// Makes one member a cluster of its own. The copy is one of its files: a snapshot takes a login where
-/// there are users, and that takes the quorum.
+/// Returns the commands that turn `survivor` into a single-member cluster. The backup is a copy of
+/// its data directory: with authentication enabled, a snapshot needs a login, and a login needs the
+/// quorum.
 fn alone(store: &Store, survivor: &Member) -> [String; 8] {
     let (on, url) = (whereabouts(survivor), survivor.client_urls.join(","));
     let certificates = as_root(store);
@@ -128,21 +133,21 @@ fn alone(store: &Store, survivor: &Member) -> [String; 8] {
         "systemctl stop lockkeeperd  # if they are lost: on every machine that is up, until the end"
             .to_owned(),
         format!("systemctl stop etcd  # on {on}"),
-        format!("cp -a /var/lib/etcd /var/lib/etcd.copy  # on {on}: a copy first"),
-        format!("echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # on {on} alone"),
-        format!("systemctl start etcd  # on {on}: it goes on alone, with its data"),
+        format!("cp -a /var/lib/etcd /var/lib/etcd.copy  # on {on}: make a backup first"),
+        format!("echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # only on {on}"),
+        format!("systemctl start etcd  # on {on}: it continues as the only member, with its data"),
         format!(
             "sed -i /ETCD_FORCE_NEW_CLUSTER/d /etc/default/etcd  # on {on}, before any restart"
         ),
         format!(
-            "rebootctl status{look}{certificates}{password}  # the last writes may be lost: lock what should be held and is not"
+            "rebootctl status{look}{certificates}{password}  # the last writes may be lost: lock each machine that should hold a slot but does not"
         ),
         add(&format!("etcdctl --endpoints={url}{certificates}"), "NAME", "http://HOST:2380"),
     ]
 }
 
-/// The options of `etcdctl` beside its endpoints, with etcd's root for the user that there is. `rebootctl`
-/// takes them, too.
+/// Returns the `etcdctl` options other than `--endpoints`, with the user, if any, replaced by
+/// etcd's root. `rebootctl` accepts the same options.
 fn as_root(store: &Store) -> String {
     let options = store.etcdctl.split(' ').skip(2);
     let root = |word| if str::starts_with(word, "--user=") { "--user=root" } else { word };
@@ -168,7 +173,7 @@ fn members(store: &Store, cluster: &Cluster) -> Vec<Finding> {
             (Err(_), why) if member.name.is_empty() => Some(unstarted(store, member, &why)),
             (Err(unheard), why) if !unheard.silent => Some(unseen(store, member, &why)),
             (Err(_), why) => Some(silent(store, member, &why, quorum && listed)),
-            // Without a quorum nobody sees a leader, which is said already.
+            // Without a quorum no member sees a leader, which `check_quorum` already reports.
             (Ok(_), _) if !quorum => None,
             (Ok(_), why) => Some(ill(member, &why)),
         }
@@ -176,23 +181,24 @@ fn members(store: &Store, cluster: &Cluster) -> Vec<Finding> {
     cluster.members.iter().filter_map(of).collect()
 }
 
-/// Something answers there, or it could not be asked: it may be well.
+/// Returns the finding for a member that may be healthy: something responds at its address, or it
+/// could not be queried.
 fn unseen(store: &Store, member: &Member, why: &str) -> Finding {
     let text = format!(
-        "how etcd member {} is cannot be determined from here: {why}; until it can, no machine with a member \
-         reboots",
+        "cannot determine the health of etcd member {} from here: {why}; until it is known, no machine with a member reboots",
         member.title()
     );
     trouble("member-unseen", text).fix([
-        format!("{} endpoint health  # does it refuse others, too?", store.etcdctl),
+        format!("{} endpoint health  # does it reject other clients, too?", store.etcdctl),
         format!("systemctl status etcd  # on {}", whereabouts(member)),
     ])
 }
 
-/// `removable`: etcd could remove it, and is known to have it by this id.
+/// Returns the finding for a member that does not respond. `removable` is true if etcd is able to
+/// remove the member and is known to list it under this id.
 fn silent(store: &Store, member: &Member, why: &str, removable: bool) -> Finding {
     let text = format!(
-        "etcd member {}{} does not answer: {why}; until it does, no machine with a member reboots",
+        "etcd member {}{} does not respond: {why}; until it does, no machine with a member reboots",
         member.title(),
         if member.id == 0 { String::new() } else { format!(" (id {:x})", member.id) }
     );
@@ -203,7 +209,7 @@ fn silent(store: &Store, member: &Member, why: &str, removable: bool) -> Finding
     }
     found.fix([
         format!(
-            "{} member remove {:x}  # only if it is lost for good, or its machine was reinstalled",
+            "{} member remove {:x}  # only if it is permanently lost, or its machine was reinstalled",
             store.etcdctl, member.id
         ),
         add(&store.etcdctl, &member.name, &member.peer_urls.join(",")),
@@ -212,18 +218,18 @@ fn silent(store: &Store, member: &Member, why: &str, removable: bool) -> Finding
 
 fn unstarted(store: &Store, member: &Member, why: &str) -> Finding {
     let text = format!(
-        "a member of etcd was added for {} and is not started: {why}; it counts as a voter that is down",
+        "an etcd member was added for {} but has not been started: {why}; it counts as a voter that is down",
         member.peer_urls.join(", ")
     );
     trouble("member-unstarted", text).fix([
         format!("systemctl start etcd  # on {}", whereabouts(member)),
-        format!("{} member remove {:x}  # or take it back", store.etcdctl, member.id),
+        format!("{} member remove {:x}  # or remove it again", store.etcdctl, member.id),
     ])
 }
 
 fn ill(member: &Member, why: &str) -> Finding {
     let text = format!(
-        "etcd member {} (id {:x}) is not well: {why}; until it is, no machine with a member reboots",
+        "etcd member {} (id {:x}) is unhealthy: {why}; until it recovers, no machine with a member reboots",
         member.title(),
         member.id
     );
@@ -244,7 +250,7 @@ fn learner(store: &Store, member: &Member, ailment: Option<&str>) -> Finding {
         Some(why) => warning(
             "learner-ill",
             format!(
-                "etcd member {title} is a learner and is not well: {why}; nothing waits for it"
+                "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
             ),
         )
         .fix([
@@ -254,7 +260,8 @@ fn learner(store: &Store, member: &Member, ailment: Option<&str>) -> Finding {
     }
 }
 
-/// Endpoints that lead to no member, other than members that are known not to answer.
+/// Warns of configured endpoints that lead to no member. Endpoints of known members are skipped,
+/// because `check_members` reports those.
 fn endpoints(cluster: &Cluster) -> Vec<Finding> {
     let of_a_member = |url: &String| cluster.members.iter().any(|m| m.client_urls.contains(url));
     let dead = cluster.endpoints.iter().filter(|endpoint| !of_a_member(&endpoint.url));
@@ -274,15 +281,15 @@ fn alarm(store: &Store, cluster: &Cluster, raised: &Alarm) -> Finding {
         "NOSPACE" => trouble(
             "alarm-no-space",
             format!(
-                "{said}: its database is as big as its quota allows, and nothing is written any more, \
-                 also when there is room again, until the alarm is disarmed. For the future: \
-                 ETCD_AUTO_COMPACTION_RETENTION=1h, and a larger ETCD_QUOTA_BACKEND_BYTES if need be"
+                "{said}: its database has reached the quota, and etcd accepts no writes until the alarm is \
+                    disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
+                    and a larger ETCD_QUOTA_BACKEND_BYTES if needed"
             ),
         )
         .fix(make_room(store).into_iter().chain([disarm])),
         "CORRUPT" => trouble(
             "alarm-corrupt",
-            format!("{said}: its data is not what the other members have"),
+            format!("{said}: its data differs from that of the other members"),
         )
         .fix([
             format!(
@@ -323,7 +330,7 @@ fn versions(cluster: &Cluster) -> Vec<Finding> {
         let list: Vec<String> =
             known.iter().map(|(m, version, _)| format!("{} {version}", m.title())).collect();
         let text = format!(
-            "etcd's members differ in version ({}): that is meant for an upgrade under way only",
+            "etcd's members run different versions ({}): this is only meant to happen during an upgrade",
             list.join(", ")
         );
         findings.push(
@@ -333,7 +340,7 @@ fn versions(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// Major and minor of `3.5.16`.
+/// Parses the major and minor number from a version such as `3.5.16`.
 fn series(version: &str) -> Option<(u64, u64)> {
     let mut parts = version.split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
@@ -346,8 +353,8 @@ fn nearly_full(store: &Store, cluster: &Cluster) -> Option<Finding> {
         let known = if status.db_quota.is_some() { "" } else { ", if its quota is etcd's default" };
         let percent = status.db_size.saturating_mul(100) / quota;
         let text = format!(
-            "the database of etcd member {} fills {percent} % of its quota{known} ({} of {} MiB, {} MiB \
-             in use); when it is full nothing is written any more",
+            "the database of etcd member {} fills {percent} % of its quota{known} ({} of {} MiB, {} MiB in \
+                use); when it is full, etcd accepts no more writes",
             member.title(),
             status.db_size >> 20,
             quota >> 20,
@@ -359,40 +366,42 @@ fn nearly_full(store: &Store, cluster: &Cluster) -> Option<Finding> {
     Some(found.fix(make_room(store)))
 }
 
-/// Gives up old revisions, and the room they take.
+/// Returns the commands that discard old etcd revisions and free their disk space.
 fn make_room(store: &Store) -> [String; 3] {
     let etcdctl = &store.etcdctl;
     [
-        format!("{etcdctl} get any -w fields  # tells the \"Revision\""),
+        format!("{etcdctl} get any -w fields  # shows the \"Revision\""),
         format!("{etcdctl} compact REVISION"),
         format!("{etcdctl} defrag --cluster"),
     ]
 }
 
-/// What this user may not see, and who may.
+/// Reports that etcd hides its member list or member status from this user, and suggests running
+/// `doctor` as etcd's root user.
 fn half_seen(store: &Store, cluster: &Cluster) -> Option<Finding> {
     let endpoints: String =
         cluster.endpoints.iter().flat_map(|endpoint| [" --endpoint ", &endpoint.url]).collect();
     let certificates = as_root(store);
-    // A certificate may have been our name.
+    // There may be no `--user` option to replace, because a client certificate can supply the user
+    // name.
     let user = if certificates.contains("--user=") { "" } else { " --user=root" };
     let look = format!(
-        "rebootctl doctor{endpoints}{certificates}{user} --password-file FILE  # as etcd's root, who sees all"
+        "rebootctl doctor{endpoints}{certificates}{user} --password-file FILE  # as etcd's root user, who sees everything"
     );
     if let Some(why) = cluster.unlisted.as_ref().filter(|_| cluster.has_quorum()) {
         let text = format!(
-            "etcd does not tell this user who its members are ({why}): those at the endpoints are taken \
-             for all. A machine with a member reboots only where at least three endpoints are named. \
-             Later releases of etcd tell every user"
+            "etcd does not list its members for this user ({why}), so the members at the endpoints are assumed \
+                to be all. A machine with a member reboots only if at least three endpoints are configured. Later \
+                releases of etcd list the members for every user"
         );
         return Some(warning("members-unlisted", text).fix([look]));
     }
     if !cluster.is_half_seen() || !cluster.has_quorum() {
         return None;
     }
-    let text = "etcd tells only its root how each member is: versions, sizes, who leads and who is behind \
-                are not known. All that answer see a leader, which is enough to take turns. etcd 3.4.46, \
-                3.5.32 and 3.6.12 tell every user";
+    let text = "etcd shows member status only to its root user, so versions, sizes, the leader and replication lag are \
+        unknown. All members that respond see a leader, which is enough for the lock to work. etcd 3.4.46, 3.5.32 \
+        and 3.6.12 show the status to every user";
     Some(note("members-half-seen", text).fix([look]))
 }
 
@@ -405,24 +414,24 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
     match voters {
         1 => Some(note(
             "one-member",
-            "etcd has one member: while its machine reboots nobody takes or gives back a slot, which is \
-             safe; if its disk is lost, so is the lock (it can be set up again, empty)",
+            "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
+                safe; if its disk is lost, so is the lock (it can be set up again, empty)",
         )),
 // A learner is the third member already, and its own finding says how to promote it.
 2 if cluster.members.len() > voters => None,
         2 => Some(
             warning(
                 "two-members",
-                "etcd has two voting members and needs both: while either machine reboots nobody takes or \
-                 gives back a slot, which is safe; but if either is lost for good, so is the quorum. A \
-                 third member, however small, changes that; one member alone is no worse",
+                "etcd has two voting members and needs both: while either machine reboots, no machine can take \
+                    or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \
+                    member, however small, fixes that; a single member is no worse than two",
             )
             .fix([third()]),
         ),
         4 | 6 | 8 => Some(
             note(
                 "even-voters",
-                format!("etcd has {voters} voting members: as many may fail as with {}", voters - 1),
+                format!("etcd has {voters} voting members, which tolerate no more failures than {}", voters - 1),
             )
             .fix([third()]),
         ),
@@ -430,12 +439,12 @@ fn size(store: &Store, cluster: &Cluster) -> Option<Finding> {
     }
 }
 
-/// Whether a member runs on this machine, and what follows.
+/// Reports whether an etcd member runs on this machine, and how that affects reboots.
 fn place(cluster: &Cluster) -> Option<Finding> {
     if let Err(why) = cluster.carries_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
         return Some(warning("place-unknown", text).fix([
-            "getent hosts HOST  # make its name known here, or advertise an address".to_owned(),
+            "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address".to_owned(),
         ]));
     }
     let here: Vec<&Member> = cluster.voters().filter(|member| member.here()).collect();
@@ -447,8 +456,8 @@ fn place(cluster: &Cluster) -> Option<Finding> {
     }
     let member = here.first()?;
     let text = format!(
-        "etcd member {} runs on this machine: it reboots only while all voting members are well, \
-         and gives its slot back when all are",
+        "etcd member {} runs on this machine, so the machine reboots only while all voting members are \
+            healthy, and releases its slot only when they are healthy again",
         member.title()
     );
     Some(note("member-here", text))
@@ -457,7 +466,7 @@ fn place(cluster: &Cluster) -> Option<Finding> {
 fn all_well(cluster: &Cluster) -> Finding {
     let leader = match cluster.leader() {
         Some(member) => format!("{} leads", member.title()),
-        None => "who leads is not known".to_owned(),
+        None => "the leader is unknown".to_owned(),
     };
     let versions = cluster.members.iter().filter_map(|m| m.answer.as_ref().ok());
     let versions = versions.map(|status| status.version.as_str());
@@ -465,14 +474,14 @@ fn all_well(cluster: &Cluster) -> Finding {
     well(
         "etcd-well",
         format!(
-            "etcd {version}: {} voting member(s), all well, {} needed; {leader}",
+            "etcd {version}: {} voting member(s), all healthy, {} needed; {leader}",
             cluster.voters().count(),
             cluster.needed()
         ),
     )
 }
 
-/// Where to type a command for a member.
+/// Names the machine on which `member` runs, for the `# on …` comment of a suggested command.
 fn whereabouts(member: &Member) -> String {
     if member.here() {
         return "this machine".to_owned();

@@ -1,4 +1,4 @@
-//! Everything that `doctor` looks at.
+//! The facts that `rebootctl doctor` gathers, from which the findings are derived.
 
 use std::collections::BTreeMap;
 
@@ -14,86 +14,89 @@ use crate::{
     },
 };
 
-/// What fails for longer is not going to fix itself.
+/// A problem that has lasted longer than this is not going to fix itself.
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// What was seen.
+/// Everything that `doctor` has observed about this machine and the lock store.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// This machine's own part; `None` when a lock is examined from somewhere else.
+    /// The facts about this machine; `None` if `doctor` examines only a lock store given on the
+    /// command line.
     pub machine: Option<Machine>,
-    /// The fleet's lock; `None` when this machine takes part in none.
+    /// The facts about the fleet's lock store; `None` if this machine uses none.
     pub store: Option<Store>,
 }
 
-/// This machine.
+/// The facts that `doctor` has observed about the local machine.
 #[derive(Clone, Debug)]
 pub struct Machine {
-    /// How far lockkeeper goes here, or what is wrong with the configuration.
+    /// The configured strategy, or the error in the configuration.
     pub mode: Result<Mode, String>,
-    /// The agent, or why it does not answer.
+    /// The state of the agent, or why the agent does not respond.
     pub agent: Result<Agent, String>,
-    /// Whether the clock is synchronised, or why that is not known.
+    /// Whether the clock is synchronised, or why that is unknown.
     pub clock: Result<bool, String>,
-    /// Other programs here that update or reboot, or why that is not known.
+    /// The other programs that update or reboot this machine, or why they cannot be determined.
     pub neighbours: Result<Neighbours, String>,
-    /// The admin's checks that cannot be run: a sentence each.
+    /// One message for each of the administrator's health checks that cannot be run.
     pub checks: Vec<String>,
-    /// The same of hooks.
+    /// One message for each hook that cannot be run.
     pub hooks: Vec<String>,
-    /// Files in the configuration that the agent or a probe cannot read or use: a sentence each.
+    /// One message for each configured file that the agent or a probe cannot read or use.
     pub unusable_files: Vec<String>,
-    /// The executor's folder was moved in a way with which systemd does not start it.
+    /// A message if the executor's state directory is a symlink, which keeps systemd from starting
+    /// the executor.
     pub folder_moved: Option<String>,
-    /// What is installed is gone after the next boot.
+    /// A message if the root file system is volatile, so that installed updates are lost at the
+    /// next boot.
     pub root_forgets: Option<String>,
-    /// A file for etcd that the asking user may not read, so that etcd was not examined.
+    /// An etcd credential file that the calling user may not read, so that etcd was not examined.
     pub credential_denied: Option<String>,
-    /// The kernel comes from an archive that is left out: the line that lets it in.
+    /// A message if the kernel comes from a repository that `packages.origins` excludes. It ends
+    /// with the setting that would include the repository.
     pub kernel_left_out: Option<String>,
-    /// Packages of the staged plan that cannot be rolled back: package, version and why.
+    /// The packages of the staged plan that cannot be rolled back, each with version and reason.
     pub without_rollback: Vec<String>,
-    /// The admin's checks that fail already: a sentence each.
+    /// One message for each of the administrator's health checks that is already failing.
     pub failing: Vec<String>,
-    /// What any reboot would lose, or trip over: a sentence each.
+    /// One message for each workload that any reboot would lose or bring into conflict with
+    /// another.
     pub at_risk: Vec<String>,
 }
 
-/// The strategy, as far as it matters here.
+/// The configured update strategy, reduced to the cases that `doctor` distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Nothing is ever touched.
+    /// lockkeeper never changes the machine.
     Off,
-    /// Without a fleet.
+    /// The machine updates and reboots without a fleet lock.
     Alone,
-    /// Under the fleet's lock.
+    /// The machine takes turns with others under the fleet's lock.
     Fleet,
 }
 
-/// A running agent.
+/// The state that a running agent reports to `doctor`.
 #[derive(Clone, Debug, Default)]
 pub struct Agent {
-    /// Its version.
     pub version: String,
-    /// All that `explain` says.
+    /// All verdicts that `rebootctl explain` shows.
     pub explained: Vec<Waits>,
-    /// It has never rebooted this machine.
+    /// The agent has never rebooted this machine.
     pub never_rebooted: bool,
-    /// The halts that it sees, by group.
+    /// The halts that the agent sees, each with its group name.
     pub halts: Vec<(String, Halt)>,
 }
 
-/// Something that `explain` says.
+/// A verdict from `rebootctl explain`, and whether it has persisted for long.
 #[derive(Clone, Debug)]
 pub struct Waits {
-    /// What it is.
     pub verdict: Verdict,
-    /// For more than a day, or nobody knows since when.
+    /// The verdict has applied for more than a day, or its start is unknown.
     pub long: bool,
 }
 
 impl Waits {
-    /// As it is at `now`.
+    /// Wraps `verdict`, measuring its age at `now`.
     #[must_use]
     pub fn at(verdict: Verdict, now: Timestamp) -> Self {
         let long = verdict.since.is_none_or(|since| now.duration_since(since) > DAY);
@@ -101,38 +104,40 @@ impl Waits {
     }
 }
 
-/// The lock store of a fleet.
+/// The facts that `doctor` has observed about a fleet's lock store.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// How to call `etcdctl` for this cluster (`etcdctl --endpoints=…`).
+    /// The `etcdctl` command line for this cluster (`etcdctl --endpoints=…`).
     pub etcdctl: String,
-    /// What `rebootctl` needs to come to the same store (` --endpoint …`); empty on a node.
+    /// The options with which `rebootctl` reaches this store (` --endpoint …`); empty on a machine
+    /// of the fleet.
     pub target: String,
-    /// Prefix of all keys.
+    /// The prefix of all of lockkeeper's keys in etcd.
     pub prefix: String,
-    /// The members, or why not even one can be asked.
+    /// The state of the etcd cluster, or why no member is reachable.
     pub cluster: Result<Cluster, String>,
     /// Each group's lock, or why it cannot be read.
     pub groups: BTreeMap<String, Result<SlotsView, String>>,
-    /// Every node that has told of itself, by node id, or why they cannot be read.
+    /// All nodes that have published a record, by node id, or why the records cannot be read.
     pub nodes: Result<BTreeMap<String, Node>, String>,
 }
 
-/// What the fleet knows of a node.
+/// The facts that `doctor` has read about one node from the lock store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// Host name.
     pub name: String,
-    /// Where it was in its cycle when it last said so.
+    /// The cycle phase that the node last published.
     pub phase: String,
-    /// Its agent has been heard within the last minute. For a hub's client, see [`Node::of_client`].
+    /// The node's agent has sent a heartbeat within the last minute. For a hub's client, see
+    /// [`NodeFacts::from_hub_client`].
     pub alive: bool,
 }
 
 impl Node {
-    /// A FleetLock client that holds a slot. The protocol has no heartbeat, and only our agents send a `record`.
-    /// So the client counts as alive while its record is recent, and for an hour after it took the slot unless a hub
-    /// has marked it as overdue.
+    /// Builds the facts for a FleetLock client that holds a slot. The protocol has no heartbeat,
+    /// and only our agents send a `record`. So the client counts as alive while its record is
+    /// recent, and for an hour after it took the slot unless a hub has marked it as overdue.
     #[must_use]
     pub fn of_client(holder: &Holder, record: Option<&Relayed>, now: Timestamp) -> Self {
         let reports = record

@@ -1,31 +1,30 @@
-//! One thing that `doctor` has to say, and how bad it is.
+//! The findings that `doctor` reports, and their severities.
 
 use serde::{Deserialize, Serialize};
 
-/// How bad a finding is; the worst last.
+/// The severity of a `doctor` finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// It was looked at and is as it should be.
+    /// The check found no problem.
     Ok,
-    /// Worth knowing.
+    /// Information that needs no action.
     Note,
-    /// It works, but it will not for ever, or not after the next failure.
+    /// Updates work now, but will stop working eventually or after the next failure.
     Warning,
-    /// Nodes cannot take their turn, or will not be safe when they do.
+    /// Machines cannot take their turn to update, or will not be safe when they do.
     Trouble,
 }
 
-/// One thing found.
+/// One result of `rebootctl doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// How bad it is.
     pub severity: Severity,
-    /// Stable word (`quorum-lost`).
+    /// The finding's stable identifier, such as `quorum-lost`.
     pub code: String,
-    /// What is found and what follows from it.
+    /// A description of the finding and its consequences.
     pub text: String,
-    /// What fixes it, in order; shell lines, each with a comment where it needs one.
+    /// The shell commands that fix the problem, in order, with a comment where one is needed.
     pub commands: Vec<String>,
 }
 
@@ -56,7 +55,7 @@ pub(super) fn well(code: &str, text: impl Into<String>) -> Finding {
     Finding::new(Severity::Ok, code, text)
 }
 
-/// Something must be done.
+/// Returns whether any finding has the severity `Trouble`, so that an administrator must act.
 #[must_use]
 pub fn in_trouble(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.severity == Severity::Trouble)

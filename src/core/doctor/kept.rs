@@ -1,4 +1,5 @@
-//! What keeps updates away from this machine: what `explain` says of it, and what fixes that.
+//! Turns the verdicts of `rebootctl explain` that block updates on this machine into `doctor`
+//! findings with suggested fixes.
 
 use super::{
     duplicates,
@@ -11,13 +12,13 @@ use crate::{
     lock::semaphore::Halt,
 };
 
-/// `verdicts` are those of `explain`.
+/// Returns a finding for each verdict that is severe or persistent enough to need attention.
 pub(super) fn examine(verdicts: &[Waits]) -> impl Iterator<Item = Finding> {
     verdicts.iter().filter_map(|Waits { verdict, long }| {
         let word = verdict.word()?;
         let severity = match word.concern() {
             Concern::None => return None,
-            // What halts are worth depends on who has halted: see `halts`.
+            // The severity of a halt depends on its cause; see `halt_findings`.
             Concern::Now if word == Word::Halted => return None,
             Concern::Later if !long => return None,
             Concern::Soon if !long => Severity::Warning,
@@ -31,12 +32,13 @@ pub(super) fn examine(verdicts: &[Waits]) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// The halts that the agent sees where nobody else looks at the lock: by group.
+/// Returns findings for the halts that the agent sees. Used only if `doctor` does not read the lock
+/// store itself.
 pub(super) fn halts(halts: &[(String, Halt)]) -> impl Iterator<Item = Finding> {
     halts.iter().map(|(group, halt)| lock::halted(group, halt, &format!(" --group {group}")))
 }
 
-/// What the agent says of an outage.
+/// Returns a finding if the agent reports that this machine went down without a lock slot.
 pub(super) fn outage(verdicts: &[Waits]) -> Option<Finding> {
     let found = verdicts.iter().find(|waits| waits.verdict.word() == Some(Word::DownWithoutSlot));
     found.map(|waits| lock::down_without_slot(&waits.verdict.text))
@@ -49,32 +51,32 @@ fn said(verdict: &Verdict) -> String {
 
 fn fixes(word: Word) -> Vec<String> {
     let commands: &[&str] = match word {
-        Word::NewRelease => &["rebootctl plan    # what waits for it"],
+        Word::NewRelease => &["rebootctl plan    # shows the updates that are waiting"],
         Word::PackagesBroken => &[
             "dpkg --audit",
             "dpkg --configure -a",
-            "apt-get --fix-broken install  # where that is not enough",
+            "apt-get --fix-broken install  # if that is not enough",
         ],
-        Word::NoRoom => &["rebootctl plan    # what waits for room", "df -h / /boot"],
-        Word::SecurityWaits => &["rebootctl plan    # all that is kept back, and why"],
+        Word::NoRoom => &["rebootctl plan    # shows the updates that need space", "df -h / /boot"],
+        Word::SecurityWaits => &["rebootctl plan    # shows all kept-back packages, and why"],
         Word::CheckSlow => &[
-            "systemctl status 'lockkeeper-fetch-*'  # what it waits for",
+            "systemctl status 'lockkeeper-fetch-*'  # shows what the check waits for",
             "journalctl -u lockkeeper-executor -n 50",
         ],
-        Word::CanarySilent => &["rebootctl nodes  # which machines are heard"],
+        Word::CanarySilent => &["rebootctl nodes  # shows which machines are reporting"],
         Word::DuplicateMachineId => return duplicates::fixes(),
         Word::DiskFull => &["df -h"],
-        Word::SourceSilent => &["apt-get update  # shows what is wrong with it"],
-        Word::RebootLimit => &["rebootctl reboot  # once it is known what asks for it"],
+        Word::SourceSilent => &["apt-get update  # shows the source's error"],
+        Word::RebootLimit => &["rebootctl reboot  # once you know what keeps requesting reboots"],
         Word::ConfigurationPending => &["rebootctl config check", "systemctl reload lockkeeperd"],
-        Word::Failed => &["rebootctl explain", "rebootctl accept  # takes this machine as it is"],
+        Word::Failed => &["rebootctl explain", "rebootctl accept  # accepts this machine as it is"],
         Word::ScriptStalled => {
             &["systemctl status 'lockkeeper-*'  # shows what the script waits for"]
         }
         Word::CommandLost => &["rebootctl cancel  # once the command has ended"],
-        Word::Denied => &["rebootctl explain  # names what lets it be tried again"],
+        Word::Denied => &["rebootctl explain  # shows how to allow another attempt"],
         Word::LockStoreUnreachable | Word::LockStoreUnusable => {
-            &["journalctl -u lockkeeperd -n 50  # what the agent, which is not root, gets to see"]
+            &["journalctl -u lockkeeperd -n 50  # shows the error as the agent, which is not root, sees it"]
         }
         _ => &["rebootctl check  # tries again, once that is fixed"],
     };

@@ -1,4 +1,4 @@
-//! The lock itself: halts, and holders and nodes that say nothing any more.
+//! `doctor` findings about the lock: halts, and holders and nodes that have stopped reporting.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::lock::semaphore::{Halt, Holder, SlotsView};
 
 pub(super) fn examine(store: &Store) -> Vec<Finding> {
     if store.cluster.as_ref().map_or(true, |cluster| !cluster.has_quorum()) {
-        // Nothing can be read, and why is said already.
+        // The lock cannot be read, and the etcd findings already give the reason.
         return Vec::new();
     }
     let mut findings = Vec::new();
@@ -21,7 +21,7 @@ pub(super) fn examine(store: &Store) -> Vec<Finding> {
         }
     }
     match &store.nodes {
-        Err(why) => findings.push(unreadable("what nodes say of themselves", why)),
+        Err(why) => findings.push(unreadable("the node records", why)),
         Ok(nodes) => findings.extend(silent_nodes(store, nodes)),
     }
     if findings.is_empty() {
@@ -33,7 +33,7 @@ pub(super) fn examine(store: &Store) -> Vec<Finding> {
     findings
 }
 
-/// A machine has come back from a reboot that it had no slot for.
+/// Returns the finding for a machine that rebooted without holding a lock slot.
 pub(super) fn down_without_slot(text: &str) -> Finding {
     let better = "rebootctl reboot --now  # next time, instead of `reboot`".to_owned();
     warning("down-without-slot", text).fix([better])
@@ -51,12 +51,13 @@ fn of_group(store: &Store, group: &str, view: &SlotsView) -> Vec<Finding> {
     findings
 }
 
-/// `target`: what `rebootctl` needs to come to the group.
+/// Returns the finding for a halt. `target` holds the `rebootctl` options that select the store and
+/// group.
 pub(super) fn halted(group: &str, halt: &Halt, target: &str) -> Finding {
-    // By an admin it is meant; after a failure somebody must look.
+    // An administrator's halt is intentional, but a halt after a failed update needs attention.
     let severity = if halt.release.is_some() { Severity::Trouble } else { Severity::Warning };
     let text =
-        format!("group {group} is halted by {}: {}; nobody is admitted", halt.by, halt.reason);
+        format!("group {group} is halted by {}: {}; no machine gets a slot", halt.by, halt.reason);
     let resume = format!("rebootctl resume{target}  # once that is fixed");
     Finding::new(severity, "halted", text).fix([resume])
 }
@@ -76,7 +77,7 @@ fn of_holder(store: &Store, group: &str, holder: &Holder) -> Option<Finding> {
     }
 }
 
-/// A holder whose agent runs.
+/// Checks a lock holder whose agent is reporting.
 fn heard(holder: &Holder, node: &Node, holds: &str) -> Option<Finding> {
     let look = format!("rebootctl explain  # on {}", holder.name);
     if node.phase == "failed" {
@@ -87,7 +88,8 @@ fn heard(holder: &Holder, node: &Node, holds: &str) -> Option<Finding> {
     holder.overdue.then(|| warning("holder-overdue", text).fix([look]))
 }
 
-/// A holder whose agent says nothing; `node` is what it said last, if anything.
+/// Returns the finding for a lock holder whose agent has stopped reporting. `node` is its last
+/// published state, if any.
 fn unheard(
     store: &Store,
     group: &str,
@@ -100,32 +102,31 @@ fn unheard(
     let nodes = store.nodes.as_ref();
     if let Some(new) = nodes.ok().and_then(|nodes| twin(nodes, id, name)) {
         let text = format!(
-            "{holds} under an id that is heard no more, and {name} now has the id {new}: the machine \
-             was replaced, or reinstalled, while it held the slot (unless two machines bear that \
-             name)"
+            "{holds} under an id that no longer reports, and {name} now has the id {new}: the machine was \
+                replaced or reinstalled while it held the slot (unless two machines have that name)"
         );
         return trouble("holder-replaced", text).fix([unlock("the old id will not come back")]);
     }
-    let gone = format!("only if {name} is gone for good, or is up and back in service");
+    let gone = format!("only if {name} is permanently gone, or is up and back in service");
     if node.is_some_and(|node| node.phase == "rebooting") {
         let severity = if holder.overdue { Severity::Trouble } else { Severity::Warning };
         let late = if holder.overdue { ", longer ago than it expected to need" } else { "" };
         let text = format!(
-            "{holds} and has not been heard since it began its reboot{late}; it gives the slot back \
-             when it is up, and keeps it if it never is"
+            "{holds} and has not reported since it began its reboot{late}; it releases the slot once it is up, \
+                and keeps it if it never comes up"
         );
         return Finding::new(severity, "holder-down", text).fix([unlock(&gone)]);
     }
     if node.is_some_and(|node| node.phase == "running") && !holder.overdue {
         let text = format!(
-            "{holds} and is not heard: its command ({}) may have rebooted it",
+            "{holds} and is not reporting: its command ({}) may have rebooted it",
             holder.reason
         );
         return warning("holder-down", text).fix([unlock(&gone)]);
     }
     let last = node.map_or("nothing", |node| &node.phase);
     let text = format!(
-        "{holds}, but its agent is not heard (last: {last}); nobody takes the slot from it"
+        "{holds}, but its agent is not reporting (last: {last}); no other machine takes the slot from it"
     );
     let look = format!("systemctl status lockkeeperd  # on {name}");
     trouble("holder-ghost", text).fix([look, unlock(&gone)])
@@ -150,27 +151,27 @@ fn of_silent(store: &Store, nodes: &BTreeMap<String, Node>, id: &str, node: &Nod
     let forget = |when: &str| [format!("{}  # {when}", del("nodes")), del("service")];
     if let Some(new) = twin(nodes, id, name) {
         let text = format!(
-            "{name} is known as {id} too, which is heard no more: its id is {new} now; the old record \
-             only clutters `rebootctl nodes`"
+            "{name} also has a record under {id}, which no longer reports: its id is {new} now; the old record \
+                only clutters `rebootctl nodes`"
         );
         return note("node-replaced", text).fix(forget("forgets the old id"));
     }
     let text = format!(
-        "{name} ({id}) is not heard (last: {}): its agent has stopped, or it went down without a slot",
+        "{name} ({id}) is not reporting (last: {}): its agent has stopped, or it went down without a slot",
         node.phase
     );
     warning("node-silent", text)
         .fix([format!("systemctl status lockkeeperd  # on {name}")])
-        .fix(forget(&format!("only if {name} is gone for good")))
+        .fix(forget(&format!("only if {name} is permanently gone")))
 }
 
-/// The id of another node of this name that is heard.
+/// Returns the id of another node that has the same host name and is reporting.
 fn twin<'a>(nodes: &'a BTreeMap<String, Node>, id: &str, name: &str) -> Option<&'a String> {
     let same = |(other, node): &(&String, &Node)| *other != id && node.name == name && node.alive;
     nodes.iter().find(same).map(|(other, _)| other)
 }
 
-/// What `rebootctl` needs to come to `group`.
+/// Returns the `rebootctl` options that select this store and `group`.
 fn target(store: &Store, group: &str) -> String {
     format!("{} --group {group}", store.target)
 }

@@ -1,4 +1,5 @@
-//! This machine's own part: configuration, agent, clock, and who else updates it.
+//! `doctor` findings about the local machine: its configuration, agent, clock and competing
+//! updaters.
 
 use super::{
     facts::{Machine, Mode},
@@ -7,7 +8,8 @@ use super::{
 };
 use crate::cycle::reason;
 
-/// `lock_is_seen`: the lock is examined beside this.
+/// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
+/// lock store, which then reports the halts.
 pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
     let agent_says = machine.agent.as_ref().ok();
     let explained = agent_says.map(|agent| agent.explained.as_slice()).unwrap_or_default();
@@ -50,7 +52,7 @@ fn mode(machine: &Machine) -> Option<Finding> {
         )),
         Ok(Mode::Alone) => Some(note(
             "no-fleet",
-            "strategy is \"reboot\": this machine reboots on its own and takes turns with nobody",
+            "strategy is \"reboot\": this machine reboots on its own and does not take turns with other machines",
         )),
         Ok(Mode::Fleet) => None,
     }
@@ -62,8 +64,7 @@ fn agent(machine: &Machine) -> Option<Finding> {
             trouble(
                 "agent-silent",
                 format!(
-                    "lockkeeperd does not answer: {why}; this machine is not updated, and a slot it \
-                     holds is not given back"
+                    "lockkeeperd does not respond: {why}; this machine is not updated, and any slot that it holds is not released"
                 ),
             )
             .fix([
@@ -89,32 +90,32 @@ fn clock(machine: &Machine) -> Option<Finding> {
         ),
         Err(why) => Some(note(
             "clock-unknown",
-            format!("whether this machine's clock is synchronised cannot be determined: {why}"),
+            format!("cannot determine whether this machine's clock is synchronised: {why}"),
         )),
     }
 }
 
-/// What does not survive a reboot should show by day, and not with the first update that asks for one.
+/// Suggests a rehearsal if lockkeeper has never rebooted this machine. Services that do not survive
+/// a reboot should be found by day, not during the first update that needs one.
 fn untried(machine: &Machine) -> Option<Finding> {
     let acts = matches!(machine.mode, Ok(Mode::Alone | Mode::Fleet));
     let never = machine.agent.as_ref().is_ok_and(|agent| agent.never_rebooted);
-    let text = "lockkeeper has never rebooted this machine, so nobody knows yet whether everything comes \
-                back by itself";
+    let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
     let try_it = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
     (acts && never).then(|| note("never-rebooted", text).fix([try_it]))
 }
 
 fn checks(machine: &Machine) -> Option<Finding> {
     let sentences = machine.checks.join("; ");
-    let text = format!("{sentences}; no update is begun here until that is fixed");
+    let text = format!("{sentences}; no update starts here until that is fixed");
     let look = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
     (!machine.checks.is_empty()).then(|| trouble("check-cannot-run", text).fix([look]))
 }
 
 fn hooks(machine: &Machine) -> Option<Finding> {
     let sentences = machine.hooks.join("; ");
-    let text = format!("{sentences}; a hook that cannot be run has failed");
-    let look = "rebootctl hooks    # all that there are".to_owned();
+    let text = format!("{sentences}; a hook that cannot be run counts as failed");
+    let look = "rebootctl hooks    # lists all hooks".to_owned();
     (!machine.hooks.is_empty()).then(|| trouble("hook-cannot-run", text).fix([look]))
 }
 
@@ -162,13 +163,13 @@ fn no_rollback(machine: &Machine) -> Option<Finding> {
 }
 
 fn failing(sentence: &String) -> Finding {
-    let text = format!("{sentence}; as it fails already, it is held against no update");
-    let look = "rebootctl config check  # is it meant like that?".to_owned();
+    let text = format!("{sentence}; because it already fails, it is ignored when an update is verified");
+    let look = "rebootctl config check  # is the check configured as intended?".to_owned();
     warning("check-fails", text).fix([look])
 }
 
 fn at_risk(sentence: &String) -> Finding {
-    let look = "rebootctl workloads    # what becomes of everything that runs".to_owned();
+    let look = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
     warning("workload-at-risk", sentence).fix([look])
 }
 

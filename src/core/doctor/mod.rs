@@ -1,7 +1,8 @@
-//! What is wrong with the lock, its etcd and this machine's part in it, and what fixes it.
+//! Diagnoses problems with the lock, its etcd cluster and this machine, and suggests commands that
+//! fix them.
 //!
-//! Facts in, findings out; `rebootctl doctor` gathers the one and prints the other. docs/doctor.md
-//! lists every finding.
+//! `rebootctl doctor` gathers the facts and prints the findings; this module only derives the
+//! findings from the facts. docs/doctor.md lists every finding.
 
 pub use self::{
     facts::{Agent, Facts, Machine, Mode, Node, Store, Waits},
@@ -20,7 +21,7 @@ pub mod messages;
 mod neighbours;
 pub(crate) mod updaters;
 
-/// What `facts` mean, the worst first.
+/// Derives the findings from `facts`, most severe first.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -31,12 +32,12 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     if let Some(machine) = &facts.machine {
         findings.extend(machine::examine(machine, facts.store.is_some()));
     }
-    // Stable: what belongs together stays together.
+    // The sort is stable, so related findings stay together.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings
 }
 
-/// Machines for tests.
+/// Test fixtures.
 #[cfg(test)]
 mod testing {
     use super::{
@@ -44,7 +45,7 @@ mod testing {
         facts::{Agent, Machine, Mode},
     };
 
-    /// One with which nothing is wrong.
+    /// Returns the facts of a machine without any problem.
     pub fn good() -> Machine {
         Machine {
             mode: Ok(Mode::Fleet),

@@ -1,4 +1,4 @@
-//! Who else updates this machine.
+//! `doctor` findings about other programs that update this machine, such as unattended-upgrades.
 
 use super::{
     facts::{Machine, Mode},
@@ -11,12 +11,12 @@ pub(super) fn examine(machine: &Machine) -> Vec<Finding> {
         Ok(found) => found,
         Err(why) => {
             let text =
-                format!("whether other programs update this machine cannot be determined: {why}");
+                format!("cannot determine whether other programs update this machine: {why}");
             return vec![note("neighbours-unknown", text)];
         }
     };
     let acts = matches!(machine.mode, Ok(Mode::Alone | Mode::Fleet));
-    // While lockkeeper touches nothing it is good that somebody does.
+    // While lockkeeper is off, another updater is welcome, so report it only as a note.
     let weighed = |finding: Finding| {
         let severity = if acts { finding.severity } else { Severity::Note };
         Finding { severity, ..finding }
@@ -37,11 +37,10 @@ pub(super) fn examine(machine: &Machine) -> Vec<Finding> {
 }
 
 fn nobody_updates() -> Finding {
-    let text = "nothing installs updates here: unattended-upgrades was put out of work for lockkeeper, \
-                whose strategy is \"off\"";
+    let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
     warning("nobody-updates", text).fix([
         "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
-        "rm /etc/apt/apt.conf.d/99lockkeeper  # have unattended-upgrades back".to_owned(),
+        "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again".to_owned(),
     ])
 }
 
@@ -49,26 +48,24 @@ fn unattended(does: Unattended, acts: bool) -> Option<Finding> {
     let finding = match does {
         Unattended::Nothing => return None,
         Unattended::Reboots if acts => {
-            let text = "unattended-upgrades installs updates and reboots beside lockkeeper: without a \
-                        slot, outside the windows, and with no rollback";
+            let text = "unattended-upgrades installs updates and reboots independently of lockkeeper: without a slot, \
+                outside the windows, and with no rollback";
             trouble("unattended-upgrades-reboots", text)
         }
         Unattended::Installs | Unattended::Reboots => {
-            let text = "unattended-upgrades installs updates beside lockkeeper: without a slot, \
-                        outside the windows, and with no rollback";
+            let text = "unattended-upgrades installs updates independently of lockkeeper: without a slot, outside the \
+                windows, and with no rollback";
             warning("unattended-upgrades-runs", text)
         }
     };
-    let look = "rebootctl migrate unattended-upgrades --dry-run  # what it is told, and what has no \
-                equivalent";
+    let look = "rebootctl migrate unattended-upgrades --dry-run  # shows its settings, and which have no equivalent";
     let switch = "rebootctl migrate unattended-upgrades --switch-over";
     let commands = [Some(look), acts.then_some(switch)];
     Some(finding.fix(commands.into_iter().flatten().map(str::to_owned)))
 }
 
 fn cron_apt(does: CronApt) -> Option<Finding> {
-    let text = "cron-apt installs updates beside lockkeeper: without a slot, outside the windows, and \
-                with no rollback";
+    let text = "cron-apt installs updates independently of lockkeeper: without a slot, outside the windows, and with no rollback";
     let commands = [
         "grep -rn upgrade /etc/cron-apt/action.d  # add -d where it is missing, or else".to_owned(),
         "apt-get remove cron-apt".to_owned(),
@@ -79,14 +76,13 @@ fn cron_apt(does: CronApt) -> Option<Finding> {
 fn package_kit(does: PackageKit) -> Option<Finding> {
     let mask = "systemctl mask packagekit-offline-update.service".to_owned();
     if does == PackageKit::Waits {
-        let text = "PackageKit installs updates at the next reboot, whoever reboots, and then reboots \
-                    once more: a user of this machine has asked for it";
+        let text = "a user has requested an offline update: PackageKit will install it at the next reboot, even one by \
+            lockkeeper, and then reboot once more";
         let cancel = "busctl call org.freedesktop.PackageKit /org/freedesktop/PackageKit \
-                      org.freedesktop.PackageKit.Offline Cancel  # not this time";
+                      org.freedesktop.PackageKit.Offline Cancel  # cancels this update";
         return Some(warning("package-kit-waits", text).fix([cancel.to_owned(), mask]));
     }
-    let text = "PackageKit installs at a reboot what a user of this machine has asked for \
-                (system-update.target); none has";
+    let text = "PackageKit can install updates at a reboot if a user requests it (system-update.target); no update is requested now";
     (does == PackageKit::Idle).then(|| note("package-kit", text).fix([mask]))
 }
 

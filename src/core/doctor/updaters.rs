@@ -1,56 +1,54 @@
-//! What is known about other updaters on this machine.
+//! Facts about other programs that update this machine, as input for `doctor`.
 
-/// What unattended-upgrades does on a machine.
+/// The activity of unattended-upgrades on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unattended {
-    /// It is not installed, or told not to run.
+    /// unattended-upgrades is not installed, or is disabled.
     #[default]
     Nothing,
-    /// It installs.
+    /// unattended-upgrades installs updates, but does not reboot.
     Installs,
-    /// It installs, and reboots.
+    /// unattended-upgrades installs updates and reboots the machine.
     Reboots,
 }
 
-/// What cron-apt does on a machine.
+/// The activity of cron-apt on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CronApt {
-    /// It is not there, or downloads at most, as it comes.
+    /// cron-apt is not installed, or only downloads updates, which is its default.
     #[default]
     Nothing,
-    /// One of its actions installs.
+    /// One of cron-apt's configured actions installs updates.
     Installs,
 }
 
-/// What `PackageKit` does on a machine.
+/// The state of `PackageKit`'s offline updates on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PackageKit {
-    /// It installs nothing at a reboot.
+    /// `PackageKit` cannot install updates at a reboot.
     #[default]
     Nothing,
-    /// It would install what a user asks for at a reboot.
+    /// `PackageKit` could install updates at a reboot, but no user has requested one.
     Idle,
-    /// A user has asked for it.
+    /// A user has requested an offline update for the next reboot.
     Waits,
 }
 
-/// Programs that update a machine by themselves.
+/// The programs other than lockkeeper that update a machine automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Neighbours {
-    /// What unattended-upgrades does here.
     pub unattended_upgrades: Unattended,
-    /// It was put out of work for lockkeeper.
+    /// unattended-upgrades was disabled in favour of lockkeeper.
     pub switched_over: bool,
-    /// What cron-apt does here.
     pub cron_apt: CronApt,
-    /// What `PackageKit` does here.
     pub package_kit: PackageKit,
-    /// snapd refreshes snaps that are installed.
+    /// snapd automatically refreshes installed snaps.
     pub snaps: bool,
 }
 
 impl CronApt {
-    /// By its actions: lines of arguments for apt-get (cron-apt(8)).
+    /// Determines cron-apt's activity from its action files, in which each line holds arguments for
+    /// apt-get; see cron-apt(8).
     #[must_use]
     pub fn of(actions: &str) -> Self {
         const INSTALL: [&str; 5] =

@@ -1,4 +1,5 @@
-//! What in a fleet needs a person.
+//! Finds the problems in a fleet that need an administrator's attention. The web page and the
+//! notifications report them.
 
 use std::time::Duration;
 
@@ -11,30 +12,30 @@ use crate::{
     text,
 };
 
-/// The page names machines that have had no successful check for this long.
+/// The web page lists machines that have had no successful update check for this long.
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Kinds of trouble, the most urgent first.
+/// The kinds of problem that need an administrator, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A machine holds its slot for longer than expected.
+    /// A machine has held its lock slot for longer than expected.
     NotBack,
-    /// A maintainer script seems to hang.
+    /// A package's maintainer script seems to hang.
     Stalled,
-    /// A group is halted.
+    /// A lock group is halted.
     Halted,
-    /// A machine has had no successful check for too long.
+    /// A machine has had no successful update check for too long.
     Unchecked,
-    /// Security updates are kept back until somebody acts.
+    /// Security updates are kept back until an administrator acts.
     Security,
-    /// A machine's verdict says that nothing goes on until somebody acts.
+    /// A machine's verdict says that it cannot proceed until an administrator acts.
     Stuck,
-    /// A machine is silent although it holds no slot.
+    /// A machine has stopped reporting although it holds no lock slot.
     NotHeard,
 }
 
 impl Kind {
-    /// Its heading.
+    /// Returns the heading under which the web page and notifications list this kind of problem.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -43,28 +44,27 @@ impl Kind {
             Self::Halted => "Halted",
             Self::Unchecked => "No successful check",
             Self::Security => "Security updates kept back",
-            Self::Stuck => "Cannot go on",
-            Self::NotHeard => "Not heard",
+            Self::Stuck => "Blocked",
+            Self::NotHeard => "Not reporting",
         }
     }
 }
 
-/// One thing that needs a person.
+/// One problem in the fleet that needs an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble<'a> {
-    /// What kind.
     pub kind: Kind,
-    /// Node id; for a halt, the group.
+    /// The affected node's id, or the group name for a halt.
     pub id: &'a str,
-    /// Host name; for a halt, the group.
+    /// The affected node's host name, or the group name for a halt.
     pub name: &'a str,
-    /// The particulars.
+    /// Human-readable description of the problem.
     pub text: String,
-    /// When to type which command.
+    /// A suggested fix: a phrase that says when it applies, and the command to run.
     pub advice: Option<(&'static str, String)>,
 }
 
-/// Everything that needs a person, the most urgent first.
+/// Returns all problems that need an administrator, most urgent first.
 #[must_use]
 pub fn troubles(
     fleet: &Fleet,
@@ -85,7 +85,8 @@ pub fn troubles(
         if let Some(text) = says(machine, |word| word == Word::ScriptStalled) {
             found.push(Trouble { kind: Kind::Stalled, id, name, text, advice: None });
         }
-        // A machine that is being updated is expected to be silent, and does not check.
+        // A machine that is being updated is expected not to report, and does not check for
+        // updates.
         if holders.get(id.as_str()).is_some_and(|(holder, _)| holder.overdue || !holder.by_hand()) {
             continue;
         }
@@ -110,7 +111,7 @@ fn not_back<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Trouble<'
     let last = fleet
         .machines
         .get(&holder.node)
-        .map(|machine| format!("; it last said: {}", machine.record.text));
+        .map(|machine| format!("; last status: {}", machine.record.text));
     let id = text::argument(&holder.node);
     let command =
         format!("rebootctl unlock {}{id}", if holder.node.starts_with('-') { "-- " } else { "" });
@@ -124,7 +125,7 @@ fn not_back<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Trouble<'
             holder.since,
             last.unwrap_or_default()
         ),
-        advice: Some(("If it is gone for good, type on a machine of its group", command)),
+        advice: Some(("If it is permanently gone, run on a machine of its group", command)),
     }
 }
 
@@ -136,7 +137,7 @@ fn halted<'a>(group: &'a str, halt: &Halt) -> Trouble<'a> {
         name: group,
         text: format!("halted by {} at {}{until}: {}", halt.by, halt.since, halt.reason),
         advice: Some((
-            "To let the group go on",
+            "To resume the group",
             format!("rebootctl resume --group={}", text::argument(group)),
         )),
     }
@@ -158,7 +159,7 @@ fn unchecked(machine: &Machine, now: Timestamp, limit: Duration) -> Option<Strin
         .or_else(|| late(report.source_broken_since, Word::SourceSilent, " of one source"))
 }
 
-/// The first sentence of a machine's `explain` with such a word.
+/// Returns the text of the machine's first `explain` verdict whose code satisfies `predicate`.
 fn says(machine: &Machine, wanted: impl Fn(Word) -> bool) -> Option<String> {
     let report = machine.report()?;
     let also = report.also.iter().map(|also| (&also.code, &also.text));

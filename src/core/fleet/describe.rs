@@ -1,4 +1,4 @@
-//! Makes a machine's record from the state of its agent.
+//! Builds the record that a machine publishes to the fleet from the state of its agent.
 
 use jiff::Timestamp;
 
@@ -25,34 +25,33 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// How many windows ahead a forecast can see.
+/// Number of upcoming maintenance windows that a record lists, and thus how far a forecast can see.
 const OPENINGS: usize = 14;
-/// Entries of a list in a record, and bytes of each: records stay small whatever happens on a machine.
+/// Limits on the number and size of list entries, which keep a record small whatever happens on the
+/// machine.
 const ENTRIES: usize = 6;
 const BYTES: usize = 400;
 
-/// Everything that a record is made of.
+/// The inputs from which a machine's record is built.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
-    /// The agent's state.
     pub state: &'a State,
-    /// Its policy.
     pub policy: &'a Policy,
-    /// What `explain` says.
+    /// The verdicts that `rebootctl explain` shows.
     pub explanation: &'a Explanation,
-    /// What it remembers of earlier cycles.
+    /// The agent's timing data from earlier cycles.
     pub timeline: &'a Timeline,
-    /// Packages that are not updated.
+    /// Packages whose available updates are not installed.
     pub kept_back: &'a [KeptBack],
-    /// Its lock groups.
+    /// The machine's lock groups.
     pub groups: &'a [String],
-    /// What the machine runs.
     pub versions: &'a Versions,
-    /// Its configured times.
+    /// The machine's configured lock and check intervals.
     pub pace: Pace,
 }
 
-/// The record. It does not contain `now`, so an idle agent has nothing new to publish.
+/// Builds the machine's record. The record does not contain `now`, so an idle agent has nothing new
+/// to publish.
 #[must_use]
 pub fn describe(source: &Source<'_>, now: Now) -> NodeRecord {
     let Source { state, policy, explanation, timeline, kept_back, .. } = *source;
@@ -122,7 +121,8 @@ fn count(plan: &Plan) -> Count {
     }
 }
 
-/// When a machine at `place` in the spread may begin: see [`Wanted::openings`].
+/// Returns the upcoming time ranges in which a machine may begin a cycle; see
+/// [`PendingWork::openings`]. `place` is the machine's position in the schedule's spread.
 #[must_use]
 pub fn openings(schedule: &Schedule, place: f64, now: Timestamp) -> Vec<(i64, i64)> {
     let remaining = i64::try_from(schedule.min_remaining.as_secs()).unwrap_or(ALWAYS.1).max(1);

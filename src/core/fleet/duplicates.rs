@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use super::record::{EarlierWriter, NodeRecord, Report};
 use crate::text;
 
-/// An earlier writer is forgotten when the current one has checked for updates so often without being overwritten.
+/// An earlier writer is forgotten once the current one has reported this many update checks without
+/// being overwritten.
 const CHECKS: u8 = 3;
-/// How many earlier writers a record lists.
 const MOST_WRITERS: usize = 8;
-/// Bytes of a host name or an id.
+/// Host names and ids of earlier writers are truncated to this many bytes.
 const LONGEST_NAME: usize = 64;
 
-/// `record` as it is stored in the place of `previous`: with the earlier writers.
+/// Returns `record` with its list of earlier writers filled in from `previous`, the stored record
+/// that it replaces.
 #[must_use]
 pub fn with_earlier_writers(record: &NodeRecord, previous: Option<&NodeRecord>) -> NodeRecord {
     let earlier = previous.and_then(|previous| earlier_writers(record, previous));
@@ -37,10 +38,12 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
     }
     // A machine never returns to an earlier boot, so the writer in between was another machine.
     let returned = earlier.iter().any(|other| other.boot == writer.boot);
-    // A rename keeps the installation, and a reinstallation keeps the name.
+    // Renaming a host keeps its installation id, and reinstalling keeps its name. If both differ,
+    // the writer is another machine.
     let differs = writer.installation != last_writer.installation && record.name != previous.name;
     earlier.retain(|other| other.boot != writer.boot);
-    // These may be the writer's own earlier boots, under a name that it no longer has.
+    // Entries of the same installation may be this writer's own earlier boots, under a former host
+    // name.
     for other in
         earlier.iter_mut().filter(|other| !returned && other.installation == writer.installation)
     {
@@ -57,7 +60,8 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
     Some(earlier)
 }
 
-/// The host names of all machines that write this stored record; empty if there is only one machine.
+/// Returns the host names of all machines that write this stored record; empty if there is only one
+/// machine.
 #[must_use]
 pub fn names(record: &NodeRecord) -> Vec<String> {
     let earlier = record.report.iter().flat_map(|report| &report.earlier_writers);
@@ -69,7 +73,7 @@ pub fn names(record: &NodeRecord) -> Vec<String> {
     names.into_iter().map(|name| text::line(name, LONGEST_NAME)).collect()
 }
 
-/// Reports that the machines with these [`names`] share a machine id; `None` if there are none.
+/// Returns the message that these machines share a machine id, or `None` if `names` is empty.
 #[must_use]
 pub fn sentence(names: &[String]) -> Option<String> {
     let machines = match names {
@@ -83,7 +87,8 @@ pub fn sentence(names: &[String]) -> Option<String> {
     ))
 }
 
-/// Gives a machine a new machine id. `systemd-machine-id-setup` may find the old one again, in D-Bus or in a
-/// container's environment. The agent is restarted, or else it would take its next slot under the old id.
+/// The shell command that gives a machine a new machine id. It avoids `systemd-machine-id-setup`,
+/// which may find the old id again in D-Bus or in a container's environment. It restarts the agent,
+/// which would otherwise take its next slot under the old id.
 pub(crate) const NEW_MACHINE_ID: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
                                   systemctl restart lockkeeperd";

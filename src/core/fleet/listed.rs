@@ -1,7 +1,8 @@
-//! The machines that a load balancer is told of, when the store that lists them has lost some.
+//! Protects a load balancer's backend list from a lock store that has lost its data.
 //!
-//! A machine that leaves service says so, and its key stays. So one that was in service and is not listed
-//! any more has not left: somebody has removed it for good, or the store was set up again, empty.
+//! A machine that leaves service updates its key, but does not delete it. So if the key of an
+//! in-service machine disappears, the machine has not left service: either it was removed
+//! permanently, or the store was recreated empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,48 +10,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cycle::state::IN_SERVICE, template::Keys};
 
-/// Newest schema of [`Listed`] known here.
+/// The newest schema version of [`BackendList`] that this build supports.
 pub const SCHEMA: u32 = 1;
-/// Where it says so.
+/// The key prefix under which each machine publishes its service state.
 const SERVICE: &str = "service";
 
-/// Which store has listed machines, and when in its life.
+/// Identifies the etcd cluster and revision from which a backend list was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
-    /// The id of its cluster. One that is set up again by the same settings has the same.
+    /// The etcd cluster id. A cluster that is recreated with the same settings gets the same id.
     #[serde(rename = "store")]
     pub cluster: u64,
-    /// Its count of changes, which only grows.
+    /// The etcd revision, which only grows during the life of a cluster.
     #[serde(default)]
     pub revision: i64,
 }
 
 impl Store {
-    /// It has not lived through all that `before` had: it was set up again, or restored.
+    /// Returns whether the store was recreated or restored from a backup since `before`.
     fn is_another_than(self, before: Self) -> bool {
         self.cluster != before.cluster || self.revision < before.revision
     }
 }
 
-/// The machines that were listed last.
+/// The last known list of machines for a load balancer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
     schema: u32,
-    /// The store that listed them.
+    /// The cluster and revision from which the list was read.
     #[serde(flatten)]
     store: Store,
-    /// Where in it.
+    /// The key prefix under which the list was read.
     prefix: String,
-    /// What each has said: the value of its key below `service`, `address`, ….
+    /// For each machine, the values that it has published, by kind of key (`service`, `address`,
+    /// …).
     machines: BTreeMap<String, BTreeMap<String, String>>,
-    /// Those that are not listed any more, and are not taken for gone.
+    /// Machines whose keys have vanished from the store, but which are assumed to still exist.
     missed: BTreeSet<String>,
 }
 
 impl Listed {
-    /// The machines in `keys`, as `store` lists them at `prefix` after what was `known`. Those that it has
-    /// lost stay as they were until they say something themselves, if it is another store, or if more than
-    /// half of those in service are lost at once.
+    /// Builds the list from `keys`, read from `store` under `prefix`; `known` is the previous list.
+    /// If the store was reset, or more than half of the in-service machines vanished at once, the
+    /// vanished machines keep their last values until they publish new ones.
     #[must_use]
     pub fn after(known: Option<&Self>, store: Store, prefix: &str, keys: &Keys) -> Self {
         let prefix = prefix.to_owned();
@@ -62,7 +64,7 @@ impl Listed {
             }
         }
         now.machines.retain(|_, said| said.contains_key(SERVICE));
-        // Who names another place wants the machines of that one.
+        // A different prefix means a different fleet, so the previous list does not apply.
         let Some(known) = known.filter(|known| known.prefix == now.prefix) else { return now };
         let is_in = |said: &BTreeMap<String, String>| {
             said.get(SERVICE).is_some_and(|word| word == IN_SERVICE)
@@ -82,7 +84,7 @@ impl Listed {
         now
     }
 
-    /// They are listed as `before`, however often the store has changed otherwise.
+    /// Returns whether this list equals `before`, ignoring the store's revision.
     #[must_use]
     pub fn is_as(&self, before: &Self) -> bool {
         let revision = self.store.revision;
@@ -90,13 +92,12 @@ impl Listed {
         *self == known
     }
 
-    /// There is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.machines.is_empty()
     }
 
-    /// `keys` with what the missed machines have said.
+    /// Returns `keys` plus the last known keys of the machines that have vanished from the store.
     #[must_use]
     pub fn complete(&self, keys: &Keys) -> Keys {
         let missed = self.missed.iter().filter_map(|machine| {
@@ -109,7 +110,7 @@ impl Listed {
             .collect()
     }
 
-    /// The names of the machines that are missed now and were not `before`.
+    /// Returns the names of the machines that have vanished from the store since `before`.
     #[must_use]
     pub fn newly_missed(&self, before: Option<&Self>) -> Vec<String> {
         let was = |machine: &String| before.is_some_and(|before| before.missed.contains(machine));
@@ -121,7 +122,7 @@ impl Listed {
     }
 }
 
-/// `service` and the machine of `/service/MACHINE`.
+/// Splits a key such as `/service/MACHINE` into its kind and machine.
 fn parts(key: &str) -> Option<(&str, &str)> {
     let (kind, machine) = key.strip_prefix('/')?.split_once('/')?;
     (!machine.contains('/')).then_some((kind, machine))
@@ -142,7 +143,8 @@ mod tests {
         each.collect()
     }
 
-    /// What a load balancer is told after these lists, the last one of `store`.
+    /// Returns the keys that a load balancer gets after the lists `before`, followed by `last` read
+    /// from `store`.
     fn told(before: &[&[(&str, &str)]], store: Store, last: &[(&str, &str)]) -> Keys {
         let known = before.iter().fold(None, |known: Option<Listed>, list| {
             Some(Listed::after(known.as_ref(), OLD, "/l", &keys(list)))

@@ -19,10 +19,10 @@ use crate::{
     lock::semaphore::Halt,
 };
 
-/// The names of all shipped alerts begin with this.
+/// The prefix of the names of all Prometheus alerts that lockkeeper ships.
 pub const ALERT_PREFIX: &str = "Lockkeeper";
 
-/// The metrics of one machine.
+/// Renders the Prometheus metrics of one machine.
 #[must_use]
 pub fn of_machine(record: &NodeRecord) -> String {
     let Some(report) = &record.report else { return String::new() };
@@ -34,7 +34,7 @@ pub fn of_machine(record: &NodeRecord) -> String {
     out.each("build_info", "The agent's version.", [([("version", &*report.versions.agent)], 1)]);
     out.each(
         "verdict",
-        "The present verdict of rebootctl explain.",
+        "The current verdict of rebootctl explain.",
         [([("code", &*report.verdict)], 1)],
     );
     out.flag("in_service", "Whether the machine is in service.", record.service == IN_SERVICE);
@@ -58,15 +58,15 @@ pub fn of_machine(record: &NodeRecord) -> String {
     );
     out.flag("window_open", "Whether the schedule lets an update begin.", report.window_open);
     let down = says(Word::LockStoreUnreachable) || says(Word::LockStoreUnusable);
-    out.flag("store_up", "Whether the lock store answered when last asked.", !down);
+    out.flag("store_up", "Whether the last request to the lock store succeeded.", !down);
     out.flag(
         "config_in_force",
-        "Whether the configuration is in force.",
+        "Whether the configuration on disk is in effect.",
         !says(Word::ConfigurationPending),
     );
     out.flag(
         "last_cycle_rolled_back",
-        "Whether the last update was undone.",
+        "Whether the last update was rolled back.",
         cycle.is_some_and(|cycle| cycle.rolled_back),
     );
     out.one(
@@ -79,13 +79,13 @@ pub fn of_machine(record: &NodeRecord) -> String {
     out.time("window_next", "The next opening of a closed window", report.next_opening);
     out.time(
         "cycle_wanted",
-        "Since when an update or reboot waits",
+        "Since when an update or reboot has been pending",
         report.wanted.as_ref().map(|wanted| wanted.since),
     );
     out.0
 }
 
-/// The metrics of a fleet; `None` when its store cannot be read.
+/// Renders the Prometheus metrics of a fleet. `fleet` is `None` if the lock store cannot be read.
 #[must_use]
 pub fn of_fleet(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
     let mut out = Gauges::default();
@@ -121,7 +121,7 @@ fn groups(out: &mut Gauges, fleet: &Fleet) {
     );
     out.each(
         "group_settling",
-        "Whether the group settles.",
+        "Whether the group is in its settle time after an unlock.",
         groups().map(|(group, view)| ([group], u8::from(view.settling))),
     );
     let halts = groups().flat_map(|(group, view)| {
@@ -155,7 +155,7 @@ fn machines(out: &mut Gauges, fleet: &Fleet) {
         ([("state", state)], all().filter(|machine| machine.service() == state).count())
     });
     out.each("nodes", "Machines by service state.", states);
-    // Only known words become labels, so that no client can add series.
+    // Only known verdict codes become labels, so that no client can create new time series.
     let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
     let mut verdicts: BTreeMap<&str, usize> = codes.map(|code| (code, 0)).collect();
     for (code, count) in fleet.verdicts() {

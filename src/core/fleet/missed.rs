@@ -1,7 +1,8 @@
-//! Machines that nobody hears any more: for how long, and what follows of it.
+//! Tracks how long machines have not reported, and decides when to forget them or free their lock
+//! slots.
 //!
-//! No clocks are compared. One agent at a time looks who is missing, and etcd measures the time between two
-//! looks. Time in which nobody looks does not count.
+//! Clocks are never compared. One agent at a time scans for missing machines, and etcd enforces the
+//! interval between two scans. Time during which no agent scans does not count.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,24 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cycle::state::Phase, lock::semaphore::Holder};
 
-/// Newest schema of [`Missed`] known here.
+/// The newest schema version of [`MissingMachines`] that this build supports.
 pub const SCHEMA: u32 = 1;
-/// Between two looks, unless a rule wants them sooner.
+/// Interval between scans for missing machines, unless a configured time limit needs more frequent
+/// ones.
 const EVERY: Duration = Duration::from_secs(15 * 60);
-/// The shortest time between two looks.
 const SOONEST: Duration = Duration::from_secs(5);
 
-/// What the admin has said of machines that are not heard.
+/// The configured time limits for machines that have stopped reporting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Their record is forgotten after this long, if they hold no slot.
+    /// A missing machine's record is deleted after this time, unless the machine holds a lock slot.
     pub forget_after: Option<Duration>,
-    /// Their slots are free for others after this long.
+    /// A missing machine's lock slots are released after this time.
     pub free_slots_after: Option<Duration>,
 }
 
 impl Rules {
-    /// Time between two looks.
+    /// Returns the interval between two scans for missing machines.
     #[must_use]
     pub fn every(&self) -> Duration {
         let shortest = self.forget_after.into_iter().chain(self.free_slots_after).min();
@@ -34,28 +35,28 @@ impl Rules {
     }
 }
 
-/// The machines that were missing at the last look.
+/// The machines that were not reporting at the last scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Missed {
     schema: u32,
-    /// No other look came within so many seconds of it.
+    /// Minimum number of seconds between the last scan and the next one.
     every: u64,
     machines: BTreeMap<String, Silence>,
 }
 
-/// How long a machine has said nothing.
+/// How long a machine has not reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silence {
-    /// What it said last, by the store's count of changes. Something else means that it was heard between two
-    /// looks.
-    pub told: i64,
-    /// Seconds, at least.
+    /// The etcd revision of the machine's last record. A different revision at the next scan means
+    /// that the machine reported in between.
+    #[serde(rename = "told")] pub told: i64,
+    /// Lower bound on the time without a report, in seconds.
     pub secs: u64,
 }
 
 impl Missed {
-    /// After a look that found these machines missing, each with what it `told` last; the next one comes no
-    /// sooner than `every`.
+    /// Returns the state after a scan. `missing` maps each missing machine to the revision of its
+    /// last record; the next scan comes no sooner than `interval` later.
     #[must_use]
     pub fn after(&self, missing: BTreeMap<String, i64>, every: Duration) -> Self {
         let silence = |machine: &String, told: i64| {
@@ -69,7 +70,8 @@ impl Missed {
         Self { schema: SCHEMA, every: every.as_secs(), machines: machines.collect() }
     }
 
-    /// For how many seconds `machine` has been missing, unless it has `told` something new since.
+    /// Returns for how many seconds `machine` has been missing, or 0 if its record's `revision` has
+    /// changed since the last scan.
     #[must_use]
     pub fn secs(&self, machine: &str, told: i64) -> u64 {
         self.machines
@@ -78,43 +80,45 @@ impl Missed {
             .map_or(0, |silence| silence.secs)
     }
 
-    /// The machines.
+    /// Returns the missing machines, by node id.
     #[must_use]
     pub fn machines(&self) -> &BTreeMap<String, Silence> {
         &self.machines
     }
 }
 
-/// What becomes of a machine that is not heard.
+/// The action to take for a machine that has stopped reporting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Nothing yet.
+    /// Leave the machine's record and lock slots alone for now.
     Keep,
-    /// It holds a slot. That is given to others only if somebody knows that the machine is gone for good.
+    /// The machine holds a lock slot. Release it only after confirming that the machine is
+    /// permanently gone.
     Ask,
-    /// Its slots are free for others, by the admin's rule.
+    /// Release the machine's lock slots, because the configured time limit has passed.
     Free,
-    /// Its record is forgotten.
+    /// Delete the machine's record.
     Forget,
 }
 
-/// What becomes of a machine that has said nothing for so many seconds, and holds these slots.
+/// Decides what to do about a machine that has not reported for `secs` seconds and holds the lock
+/// slots in `held`.
 #[must_use]
 pub fn fate(rules: &Rules, secs: u64, held: &[&Holder]) -> Fate {
     let is_over = |limit: Option<Duration>| limit.is_some_and(|limit| secs >= limit.as_secs());
-    // One taken by hand is its admin's to give back.
+    // Only an administrator releases a slot that was taken manually.
     if held.iter().any(|holder| holder.by_hand()) {
         return Fate::Keep;
     }
     let Some(expected) = held.iter().map(|holder| holder.expected_secs).max() else {
         return if is_over(rules.forget_after) { Fate::Forget } else { Fate::Keep };
     };
-    // It may be late no sooner than it has said itself.
+    // Wait at least as long as the holder itself expected to need the slot.
     if is_over(rules.free_slots_after) && secs >= expected { Fate::Free } else { Fate::Ask }
 }
 
-/// Whether a machine that leaves its fleet in this phase leaves nothing half done: then its slot, if it has
-/// one, is free to give.
+/// Returns whether a machine can leave its fleet in this phase without leaving an update half done.
+/// If so, its lock slot can safely be released.
 #[must_use]
 pub fn may_leave(phase: &Phase) -> bool {
     match phase {
@@ -169,10 +173,10 @@ mod tests {
             missed.machines().values().map(|silence| silence.secs).collect()
         };
         assert_eq!((secs(&first), secs(&second)), (vec![0, 0], vec![60, 0]));
-        assert_eq!(secs(&third), [180, 120], "the time that the look before has taken for itself");
+        assert_eq!(secs(&third), [180, 120], "adds the interval that the previous scan set");
         assert_eq!([third.secs("a", 7), third.secs("a", 8), third.secs("c", 7)], [180, 0, 0]);
         let back = third.after(missing(&[("b", 9)]), MINUTE);
-        assert_eq!(secs(&back.after(missing(&[("a", 7)]), MINUTE)), [0], "heard in between");
+        assert_eq!(secs(&back.after(missing(&[("a", 7)]), MINUTE)), [0], "reported in between");
     }
 
     #[test]
@@ -189,7 +193,7 @@ mod tests {
         assert_eq!(
             fate(&rules, 3599, &[&holder("n")]),
             Fate::Ask,
-            "it has said that it needs an hour"
+            "the holder expects to need an hour"
         );
         assert_eq!(fate(&rules, 3600, &[&holder("n")]), Fate::Free);
         assert_eq!(fate(&rules, year, &[&holder("n"), &holder("")]), Fate::Keep, "taken by hand");

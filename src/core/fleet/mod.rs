@@ -1,4 +1,6 @@
-//! The machines that share a lock, as the others see them.
+//! The fleet-wide view of the machines that share a lock. Each agent publishes a record; the web
+//! page, `rebootctl nodes`, metrics, forecast and notifications are pure functions of these records
+//! and the locks.
 
 pub mod attention;
 pub mod describe;

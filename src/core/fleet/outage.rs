@@ -1,24 +1,26 @@
-//! A machine of a fleet that went down without a slot: a bare `reboot`, a crash, a power cut.
+//! Reports that a machine went down without holding a lock slot, because of a plain `reboot`, a
+//! crash or a power cut.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::lock::semaphore::{Holder, Views};
 
-/// How long an outage is reported.
+/// How long an outage is reported after the machine is back.
 const REPORTED: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// A boot that the agent held no slot for.
+/// A reboot for which the agent held no lock slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Outage {
-    /// When the agent was back.
+    /// When the agent was running again.
     pub back: Timestamp,
-    /// The lock has been seen since, and nobody had taken a slot for this machine by hand.
+    /// The lock has been read since the reboot, and it had no manual lock for this machine.
     pub confirmed: bool,
 }
 
 impl Outage {
-    /// What is left of it after a look at the lock. A slot that is taken later excuses nothing.
+    /// Confirms the outage after reading the lock, or returns `None` if an administrator had locked
+    /// the machine manually. A slot that is taken after the confirmation does not clear the outage.
     #[must_use]
     pub(crate) fn after_look(self, views: &Views, node: &str) -> Option<Self> {
         let by_hand =
@@ -26,14 +28,14 @@ impl Outage {
         (self.confirmed || !by_hand).then_some(Self { confirmed: true, ..self })
     }
 
-    /// Whether it is to be reported.
+    /// Returns whether the outage is confirmed and still recent enough to report.
     #[must_use]
     pub(crate) fn is_news(&self, now: Timestamp) -> bool {
         self.confirmed && now.duration_since(self.back) < REPORTED
     }
 }
 
-/// The report about the machine called `name`.
+/// Returns the message that the machine `name` went down without a lock slot.
 #[must_use]
 pub fn sentence(name: &str, back: Timestamp) -> String {
     format!(

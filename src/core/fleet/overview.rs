@@ -1,4 +1,4 @@
-//! A whole fleet at one moment: its machines and its locks.
+//! A snapshot of a whole fleet: the records of its machines and the state of its locks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,36 +17,38 @@ use crate::{
     text,
 };
 
-/// Stands for the verdict and the service state of a silent machine: silence must not look like health.
+/// Replaces the verdict and service state of a machine that has stopped reporting, so that the
+/// machine does not appear healthy.
 pub const NOT_HEARD: &str = "not-heard";
-/// Stands for the verdict of an agent that is too old to publish one.
+/// Replaces the verdict of an agent that is too old to publish one.
 pub const UNKNOWN: &str = "unknown";
 
-/// A fleet.
+/// A snapshot of all machines and lock groups in a lock store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fleet {
-    /// By node id. FleetLock clients without an agent appear only in `groups`.
+    /// The machines, by node id. FleetLock clients without an agent appear only in `groups`.
     pub machines: BTreeMap<String, Machine>,
     /// The lock of each group.
     pub groups: Views,
-    /// The machines that also need the slot of etcd's members, judging by their earlier cycles.
+    /// Node ids of the machines that also need the slot of the `etcd-members` group, judging by
+    /// their earlier cycles.
     pub members: BTreeSet<String>,
 }
 
-/// One machine; an entry of `rebootctl nodes --json`.
+/// One machine of a fleet; an entry of `rebootctl nodes --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// What it last published.
+    /// The record that the machine last published.
     #[serde(flatten, with = "shared")]
     pub record: Arc<NodeRecord>,
-    /// It has not been heard for at least this long.
+    /// If the machine has stopped reporting: for at least how many seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_secs: Option<u64>,
 }
 
 impl Fleet {
-    /// Each machine that holds a slot, by node id, with the groups in which it does.
+    /// Returns each lock holder by node id, with the groups in which it holds a slot.
     #[must_use]
     pub fn holders(&self) -> BTreeMap<&str, (&Holder, Vec<&str>)> {
         let mut holders = BTreeMap::new();
@@ -63,7 +65,7 @@ impl Fleet {
         holders
     }
 
-    /// How many machines have each verdict, the most common first.
+    /// Returns how many machines have each verdict, the most common first.
     #[must_use]
     pub fn verdicts(&self) -> Vec<(&str, usize)> {
         let mut counts = BTreeMap::new();
@@ -77,13 +79,14 @@ impl Fleet {
 }
 
 impl Machine {
-    /// A machine that is being heard.
+    /// Creates the entry for a machine that is currently reporting.
     #[must_use]
     pub fn heard(record: NodeRecord) -> Self {
         Self { record: Arc::new(record), silent_secs: None }
     }
 
-    /// A client of a hub. It sends no heartbeat but reports each check, so it is silent once it has missed two.
+    /// Creates the entry for a hub's client. Such a client sends no heartbeat but reports after
+    /// each update check, so it counts as not reporting once it has missed two checks.
     #[must_use]
     pub fn relayed(relayed: &Relayed, now: Timestamp) -> Self {
         let check = relayed.record.report.as_ref().map_or(0, |report| u64::from(report.pace.check));
@@ -94,13 +97,13 @@ impl Machine {
         }
     }
 
-    /// The state of its updates, if it publishes that.
+    /// Returns the machine's update status, if it publishes one.
     #[must_use]
     pub fn report(&self) -> Option<&Report> {
         self.record.report.as_deref()
     }
 
-    /// The code of its verdict, [`NOT_HEARD`] or [`UNKNOWN`].
+    /// Returns the machine's verdict code, [`NOT_REPORTING`] or [`UNKNOWN_VERDICT`].
     #[must_use]
     pub fn verdict(&self) -> &str {
         if self.silent_secs.is_some() {
@@ -110,19 +113,19 @@ impl Machine {
         }
     }
 
-    /// Its service state, or [`NOT_HEARD`].
+    /// Returns the machine's service state, or [`NOT_REPORTING`].
     #[must_use]
     pub fn service(&self) -> &str {
         if self.silent_secs.is_some() { NOT_HEARD } else { &self.record.service }
     }
 
-    /// Its lock groups, if it publishes them.
+    /// Returns the machine's lock groups; empty if it does not publish them.
     #[must_use]
     pub fn groups(&self) -> &[String] {
         self.report().map_or(&[], |report| &report.groups)
     }
 
-    /// Its one sentence.
+    /// Returns the machine's status as one line of text.
     #[must_use]
     pub fn sentence(&self) -> String {
         let mut said = text::line(&self.record.text, usize::MAX);
@@ -130,7 +133,7 @@ impl Machine {
             said = format!("{said}; {duplicate}");
         }
         match self.silent_secs {
-            Some(secs) => format!("not heard for {} min; before: {said}", secs / 60),
+            Some(secs) => format!("has not reported for {} min; last status: {said}", secs / 60),
             None => said,
         }
     }

@@ -1,119 +1,122 @@
-//! The record that each machine publishes. The page, the metrics, the messages and the forecast all read it.
+//! The status record that each machine publishes to the lock store. The web page, the metrics, the
+//! notifications and the forecast all read it.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::cycle::verdict::Verdict;
 
-/// What a machine tells the fleet about itself.
+/// The status that a machine publishes to the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// Host name.
     pub name: String,
-    /// Where it is in the cycle (`Phase::word`).
+    /// Name of the machine's current cycle phase.
     pub phase: String,
-    /// The sentence of its verdict.
+    /// The text of the machine's current verdict.
     pub text: String,
     /// `in-service`, `draining` or `down`; also stored alone under `/service/<node>`.
     pub service: String,
-    /// Its cloud's id for it, if it has one.
+    /// The machine's cloud instance id, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// Where load balancers reach it, if configured; stored alone under `/address/<node>`.
+    /// The address at which load balancers reach the machine, if configured; stored separately
+    /// under `/address/<node>`.
     #[serde(skip)]
     pub address: Option<String>,
-    /// The state of its updates. Agents of 0.1.0 publish none.
+    /// The machine's update status. Agents of version 0.1.0 publish none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<Box<Report>>,
 }
 
-/// The state of a machine's updates. Times are by its own clock.
+/// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// The code of its verdict.
+    /// The code of the machine's main verdict.
     pub verdict: String,
-    /// Everything else from `explain` that may keep updates away.
-    pub also: Vec<Verdict>,
-    /// Its lock groups.
+    /// The other verdicts from `rebootctl explain` that may block updates.
+    #[serde(rename = "also")] pub also: Vec<Verdict>,
+    /// The machine's lock groups.
     pub groups: Vec<String>,
-    /// What it runs.
     pub versions: Versions,
     /// Packages that are ready to install. An image counts as one.
     pub staged: Count,
     /// Packages that have a newer version which will not be installed.
     pub kept_back: Count,
-    /// Why a reboot is pending; empty if none is.
+    /// The reasons why a reboot is pending; empty if none is.
     pub reboot: Vec<String>,
     /// When the agent first reported.
     pub known_since: Option<Timestamp>,
-    /// The last successful check for updates.
+    /// Time of the last successful check for updates.
     pub last_check: Option<Timestamp>,
-    /// Since when checks have skipped a broken package source.
+    /// Since when update checks have been skipping a broken package source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_broken_since: Option<Timestamp>,
-    /// The last cycle that changed something.
+    /// The last cycle that changed the machine.
     pub last_cycle: Option<Cycle>,
-    /// Whether its schedule lets a cycle begin now.
+    /// Whether the machine's schedule allows a cycle to begin now.
     pub window_open: bool,
-    /// When its schedule next lets a cycle begin, if not now.
+    /// When the machine's schedule next allows a cycle to begin, if it does not now.
     pub next_opening: Option<Timestamp>,
-    /// The update or reboot that it waits for.
-    pub wanted: Option<Wanted>,
-    /// How long things take there.
-    pub pace: Pace,
+    /// The update or reboot that the machine is waiting to perform.
+    #[serde(rename = "wanted")] pub wanted: Option<Wanted>,
+    /// The machine's typical cycle duration and configured intervals.
+    #[serde(rename = "pace")] pub pace: Pace,
     /// The agent that wrote this record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writer: Option<Writer>,
-    /// The agents that wrote it lately in other boots; filled in when it is stored.
+    /// The agents that recently wrote this record in other boots; filled in when the record is
+    /// stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier_writers: Vec<EarlierWriter>,
 }
 
-/// The agent that wrote a record.
+/// Identifies the agent that wrote a record, so that machines with the same machine id can be
+/// detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Writer {
-    /// The random id of its installation.
+    /// The random id of the agent's installation.
     pub installation: String,
-    /// Its boot id.
+    /// The boot id under which the agent wrote the record.
     pub boot: String,
 }
 
-/// An agent that wrote the record before, in another boot.
+/// An agent that previously wrote the same node record, in another boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EarlierWriter {
-    /// Its host name.
+    /// The earlier writer's host name.
     pub name: String,
-    /// The random id of its installation.
+    /// The random id of the earlier writer's installation.
     pub installation: String,
-    /// Its boot id.
+    /// The earlier writer's boot id.
     pub boot: String,
-    /// It ran on another machine.
+    /// The earlier writer ran on a different machine with the same machine id.
     pub duplicate: bool,
-    /// Checks for updates that later writers have reported since.
+    /// Number of update checks that later writers have reported since this writer was overwritten.
     pub checks: u8,
 }
 
-/// What a machine runs.
+/// The software versions that a machine runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Versions {
-    /// lockkeeper.
+    /// The lockkeeper version.
     pub agent: String,
-    /// The distribution.
+    /// The Linux distribution.
     pub system: String,
-    /// The running kernel.
+    /// The version of the running kernel.
     pub kernel: String,
 }
 
-/// A number of packages.
+/// A number of packages, and how many of them are security updates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
-    /// All of them.
+    /// The total number of packages.
     pub all: usize,
-    /// The security updates among them.
+    /// The number of security updates, which `all` includes.
     pub security: usize,
 }
 
@@ -126,61 +129,61 @@ impl std::fmt::Display for Count {
     }
 }
 
-/// A cycle that has ended.
+/// Summary of a finished update cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cycle {
-    /// When.
+    /// When the cycle ended.
     pub at: Timestamp,
-    /// The packages, or the reason for the reboot.
-    pub what: String,
-    /// It failed and was undone.
+    /// The names of the updated packages, or the reason for the reboot.
+    #[serde(rename = "what")] pub what: String,
+    /// The update failed and was rolled back.
     pub rolled_back: bool,
 }
 
-/// An update or reboot that a machine waits for.
+/// An update or reboot that a machine is waiting to perform.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wanted {
-    /// Since when it has had something to do, without a break.
+    /// Since when the machine has continuously had pending work.
     pub since: Timestamp,
-    /// The packages, or the reason for the reboot.
-    pub what: String,
-    /// Something other than its schedule and the lock is in the way.
+    /// The names of the packages to update, or the reason for the reboot.
+    #[serde(rename = "what")] pub what: String,
+    /// Something other than the schedule and the lock keeps the work from starting.
     pub blocked: bool,
-    /// The first and last second (Unix time) at which it may begin, in each of its next windows.
+    /// For each upcoming maintenance window, the first and last second (Unix time) at which the
+    /// work may begin.
     pub openings: Vec<(i64, i64)>,
 }
 
-/// The opening of a machine that may begin at any time.
+/// The opening (first and last Unix second) of a machine that may begin a cycle at any time.
 pub const ALWAYS: (i64, i64) = (0, 253_402_207_200);
 
-/// How long things take on a machine, in seconds.
+/// A machine's typical cycle duration and configured intervals, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pace {
-    /// The median time for which it held its slot in its last cycles.
-    pub took: Option<u32>,
-    /// `lock.expected`.
+    /// The median time for which the machine held its lock slot in its recent cycles.
+    #[serde(rename = "took")] pub took: Option<u32>,
+    /// The setting `lock.expected`: how long the machine expects to hold its lock slot.
     pub expected: u32,
-    /// `lock.settle`.
+    /// The setting `lock.settle`: how long the group waits after the machine releases its slot.
     pub settle: u32,
-    /// The longest regular time between two checks.
+    /// The longest regular interval between two update checks.
     pub check: u32,
 }
 
-/// A record that a hub keeps for one of its clients.
+/// A node record that a hub stores on behalf of one of its clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayed {
     /// Node id.
     pub node: String,
-    /// When it arrived, by the hub's clock.
-    pub heard: Timestamp,
-    /// The record.
+    /// When the hub received the record, by its own clock.
+    #[serde(rename = "heard")] pub heard: Timestamp,
     #[serde(with = "shared")]
     pub record: std::sync::Arc<NodeRecord>,
 }
 
-/// Serializes a shared record as the record itself.
+/// Serde adapter that serializes an `Arc<T>` as a plain `T`.
 pub(super) mod shared {
     use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Filters and sorts machines, in the same way for the page and for `rebootctl nodes`.
+//! Filters and sorts machines, in the same way for the web page and for `rebootctl nodes`.
 
 use std::{cmp::Reverse, str::FromStr};
 
@@ -6,26 +6,27 @@ use jiff::Timestamp;
 
 use super::overview::{Fleet, Machine};
 
-/// An order of machines. Equal ones are in the order of their names.
+/// A sort order for machines. Ties are sorted by host name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
-    /// By host name; `web-2` comes before `web-10`.
+    /// Sorts by host name; `web-2` comes before `web-10`.
     #[default]
     Name,
-    /// By the code of the verdict.
+    /// Sorts by verdict code.
     Verdict,
-    /// By group.
+    /// Sorts by lock group.
     Group,
-    /// The most staged security updates first, then the most staged packages.
+    /// Sorts machines with the most staged security updates first, then by the number of staged
+    /// packages.
     Staged,
-    /// The oldest successful check first.
+    /// Sorts machines with the oldest successful update check first.
     Checked,
-    /// The longest wait first.
+    /// Sorts machines with the oldest pending work first.
     Waiting,
 }
 
 impl Sort {
-    /// Each order with its name.
+    /// Each sort order with the name by which users select it.
     pub const ALL: [(&str, Self); 6] = [
         ("name", Self::Name),
         ("verdict", Self::Verdict),
@@ -36,7 +37,7 @@ impl Sort {
     ];
 }
 
-/// A word that names no [`Sort`].
+/// The error for a name that is not a [`SortOrder`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("sort by one of: {}", Sort::ALL.map(|(name, _)| name).join(", "))]
 pub struct UnknownSort;
@@ -50,27 +51,26 @@ impl FromStr for Sort {
     }
 }
 
-/// Which machines, in which order. An empty text matches all.
+/// A filter and sort order for the list of machines. An empty filter field matches all machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The code of a verdict.
+    /// Matches machines with this verdict code.
     pub verdict: String,
-    /// A group.
+    /// Matches machines in this lock group.
     pub group: String,
-    /// A part of the host name, in any case.
+    /// Matches machines whose host name contains this text, ignoring case.
     pub name: String,
-    /// The order.
     pub sort: Sort,
 }
 
 impl Selection {
-    /// The selected machines with their ids.
+    /// Returns the matching machines with their node ids, sorted.
     #[must_use]
     pub fn of<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a String, &'a Machine)> {
         let part = self.name.to_lowercase();
         let matches = |machine: &Machine| {
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
-                // An old agent does not say which groups it is in, so it may be in this one.
+                // An old agent does not publish its groups, so it may be in the requested one.
                 && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
                 && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
         };
@@ -95,7 +95,7 @@ impl Selection {
     }
 }
 
-/// A key that compares the first number in a name by its value.
+/// Returns a sort key that compares the first number in a name by its value.
 fn natural(name: &str) -> (&str, usize, &str) {
     let (stem, rest) = name.split_at(name.find(|c: char| c.is_ascii_digit()).unwrap_or(name.len()));
     (stem, rest.bytes().take_while(u8::is_ascii_digit).count(), rest)

@@ -1,4 +1,5 @@
-//! What an agent remembers only for its record: since when it waits, and how long its cycles took.
+//! Timing data that an agent keeps only for its published record: since when work has been pending,
+//! and how long its cycles took.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -14,30 +15,32 @@ use crate::{
     text,
 };
 
-/// Newest schema of [`Timeline`] known here.
+/// The newest schema version of [`Timeline`] that this build supports.
 pub const SCHEMA: u32 = 1;
-/// How many cycles the typical duration rests on.
+/// Number of recent cycles from which the median cycle duration is computed.
 const CYCLES: usize = 5;
 
-/// No decision depends on it, so losing it is harmless.
+/// An agent's timing history. No decision depends on it, so losing it is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
     schema: u32,
     pub(super) known_since: Option<Timestamp>,
     pub(super) wanted_since: Option<Timestamp>,
     pub(super) last_cycle: Option<Cycle>,
-    /// When the running cycle got its slot, and what it is about.
+    /// When the current cycle acquired its lock slot, and the cycle's subject.
     running: Option<(Timestamp, String)>,
+    /// How long the recent cycles held their lock slot, in seconds.
     took: Vec<u32>,
 }
 
 impl Timeline {
-    /// The timeline after the agent has reached `state`.
+    /// Returns the timeline after the agent has reached `state`.
     #[must_use]
     pub fn after(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
         let mut next = Self { schema: SCHEMA, ..self.clone() };
         next.known_since.get_or_insert(now);
-        // An admin's command says nothing about how long updates take.
+        // Ignore cycles that run an administrator's command: they say nothing about how long
+        // updates take.
         if let Some(job) = state.phase.held().filter(|job| job.caller().is_none()) {
             next.running.get_or_insert_with(|| (now, subject(state, job)));
         } else if let Some((began, what)) = next.running.take()
@@ -53,7 +56,7 @@ impl Timeline {
         let waits = next.running.is_some()
             || gate::wanted(state, policy).is_some()
             || state.refused.is_some();
-        // A plan is not staged while a newer one is being fetched, and that is no break.
+        // No plan is staged while a newer one is being downloaded, but the work is still pending.
         let fetches =
             state.supply.offered.as_ref().is_some_and(|id| !state.denied.contains_key(id));
         let goes_on = waits || (fetches && next.last_cycle == self.last_cycle);
@@ -61,20 +64,20 @@ impl Timeline {
         next
     }
 
-    /// The typical time for which this machine holds its slot, in seconds.
+    /// Returns the median time for which this machine holds its lock slot, in seconds.
     #[must_use]
     pub fn took(&self) -> Option<u32> {
         median(self.took.clone())
     }
 }
 
-/// The middle value; the larger one of two.
+/// Returns the median; for an even number of values, the larger of the two middle ones.
 pub(super) fn median(mut values: Vec<u32>) -> Option<u32> {
     values.sort_unstable();
     values.get(values.len() / 2).copied()
 }
 
-/// What `job` is about: the names of its packages, or else its reason.
+/// Describes `job` by the names of its packages, or by its reason if it has none.
 pub(super) fn subject(state: &State, job: &Job) -> String {
     let plan = state.staged.as_ref().map(|staged| &staged.plan);
     match plan.filter(|plan| Some(&plan.id) == job.plan.as_ref() && !plan.packages.is_empty()) {

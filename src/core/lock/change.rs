@@ -1,4 +1,5 @@
-//! What an admin, or a node about another one, can change in a group's semaphore.
+//! Administrative changes to a group's semaphore, such as halts and forced unlocks. They are made
+//! by an administrator, or by an observer that has seen a holder or a halt exceed its time.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -9,61 +10,55 @@ use super::{
     semaphore::{Halt, Holder, Refusal, Slots},
 };
 
-/// A change, with who makes it and why.
+/// An administrative change to a group's semaphore, with its author and reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// What.
     pub op: AdminOp,
-    /// Who: a host name, or an admin on a host.
+    /// The author of the change: a host name, or an administrator on a host.
     pub by: String,
-    /// Why; may be empty.
+    /// The reason for the change; may be empty.
     pub reason: String,
 }
 
-/// What is changed.
+/// An administrative operation on a group's semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AdminOp {
-    /// The number of slots.
+    /// Sets the number of lock slots.
     SetMax(u32),
-    /// Take a slot for a node, by hand.
+    /// Takes a lock slot manually on behalf of a node.
     Lock(Holder),
-    /// Take the slot away from a node, whoever holds it.
+    /// Forcibly releases the lock slot of the node with this id, no matter who took it.
     Unlock(String),
-    /// Stop the group.
+    /// Halts the group, so that no node gets a lock slot.
     Halt {
-        /// The halt.
         halt: Halt,
-        /// It ends by itself after so many seconds, by the store's clock.
+        /// If set, the halt expires after this many seconds, measured by the lock store.
         for_secs: Option<u64>,
     },
-    /// Lift the halts that [`lifted_by`] selects.
+    /// Lifts the halts that [`halts_lifted_by_resume`] selects.
     Resume,
-    /// This very halt has lasted for its time.
+    /// Removes exactly this halt, because its time limit has expired.
     EndHalt(Halt),
-    /// This holder needs longer than it expected to.
+    /// Marks a holder as having held its lock slot for longer than it expected.
     MarkOverdue {
         /// Node id.
         node: String,
-        /// As in [`Holder::nonce`].
+        /// Identifies the holder's installation; see [`Holder::nonce`].
         nonce: String,
     },
 }
 
 impl Change {
-    /// The semaphore with this change made.
-    ///
-    /// # Errors
-    /// When the semaphore's rules forbid it.
+    /// Returns the semaphore with this change applied, or an error if the semaphore's rules forbid
+    /// the change.
     pub fn apply(&self, slots: &Slots) -> Result<Slots, Refusal> {
         self.reapply(slots, slots)
     }
 
-    /// The same for a retry. A `resume` selects its halts in `first`, the semaphore that the first attempt read:
-    /// that attempt may have succeeded, and the retry must not lift the next halt.
-    ///
-    /// # Errors
-    /// When the semaphore's rules forbid it.
+    /// Like [`Self::apply`], for a retried write. A `resume` selects its halts in `first`, the
+    /// semaphore that the first attempt read: that attempt may have succeeded, and the retry must
+    /// not lift the next halt.
     pub fn reapply(&self, first: &Slots, slots: &Slots) -> Result<Slots, Refusal> {
         match &self.op {
             AdminOp::SetMax(max) => slots.with_max(*max),
@@ -79,7 +74,7 @@ impl Change {
         }
     }
 
-    /// How long a halt made by this change lasts by itself, in seconds.
+    /// Returns the time limit, in seconds, of the halt that this change creates, if any.
     #[must_use]
     pub fn halts_for(&self) -> Option<u64> {
         match &self.op {
@@ -93,7 +88,7 @@ impl Change {
         }
     }
 
-    /// The entry for the group's history; `before` is the semaphore that is changed.
+    /// Builds the history entry for this change. `before` is the semaphore before the change.
     #[must_use]
     pub fn entry(&self, before: &Slots, at: Timestamp) -> Entry {
         let held = |node: &str| before.holder(node).map(|h| h.name.clone()).unwrap_or_default();

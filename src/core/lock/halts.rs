@@ -1,7 +1,8 @@
-//! The halts of a group: how they add up, which ones a `resume` lifts, and when they expire.
+//! The halts of a lock group: how they combine, which ones a `resume` lifts, and when they expire.
 //!
-//! A group can have several halts, and each one ends separately. [`Slots::halt`] is the one that lasts longest, so
-//! admission needs no other, and neither does version 0.1, which knows only that field.
+//! A group can have several halts, and each one ends separately. [`GroupSemaphore::halt`] holds the
+//! one that lasts longest. So admission checks only that field, which is also the only one that
+//! version 0.1 knows.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -9,13 +10,15 @@ use super::semaphore::{Halt, Slots, Views};
 use crate::time::Mono;
 
 impl Halt {
-    /// Whether an admin made this halt, rather than a machine that failed.
+    /// Returns whether an administrator created this halt, rather than a machine whose update
+    /// failed.
     #[must_use]
     pub(crate) fn is_deliberate(&self) -> bool {
         self.by.starts_with("an admin") || self.expires.is_some()
     }
 
-    /// Whether `other` repeats this halt. An admin's halts differ by reason, a machine's by release.
+    /// Returns whether `other` is a duplicate of this halt. An administrator's halts are
+    /// distinguished by reason, a machine's by plan.
     fn is_repeated_by(&self, other: &Self) -> bool {
         let both_failures = !self.is_deliberate() && !other.is_deliberate();
         (&self.by, &self.release) == (&other.by, &other.release)
@@ -28,13 +31,14 @@ impl Halt {
 }
 
 impl Slots {
-    /// All halts: failures, then admins' halts without a time limit, then the others by descending end.
+    /// Returns all halts of the group: failures first, then administrators' halts without a time
+    /// limit, then timed halts, latest expiry first.
     pub fn halts(&self) -> impl Iterator<Item = &Halt> {
         self.halt.iter().chain(&self.more_halts)
     }
 
-    /// The value with `halt` added. A repeated halt counts once, and can only extend the earlier one. A machine
-    /// may correct the reason that it gave for a release.
+    /// Returns the semaphore with `halt` added. A repeated halt counts once, and can only extend
+    /// the earlier one. A machine may correct the reason that it gave for a plan.
     #[must_use]
     pub fn halted(&self, halt: Halt) -> Self {
         let mut halts: Vec<Halt> = self.halts().cloned().collect();
@@ -48,14 +52,14 @@ impl Slots {
         self.with_halts(halts)
     }
 
-    /// The value with only the halts that `keep` accepts.
+    /// Returns the semaphore with only the halts that `keep` accepts.
     #[must_use]
     pub fn retain_halts(&self, keep: impl Fn(&Halt) -> bool) -> Self {
         self.with_halts(self.halts().filter(|halt| keep(halt)).cloned().collect())
     }
 
-    /// The value as it counts now. `halt_lasts`: by the store's clock, the longest halt with a time limit has
-    /// not expired yet.
+    /// Returns the semaphore without its timed halts if they have expired. `timed_halt_active` is
+    /// true while the longest timed halt has not expired according to the lock store.
     #[must_use]
     pub fn effective(&self, halt_lasts: bool) -> Self {
         self.retain_halts(|halt| halt_lasts || halt.expires.is_none())
@@ -67,7 +71,7 @@ impl Slots {
     }
 }
 
-/// The halts that one `resume` by `caller` lifts. `halts` may come from several groups.
+/// Returns the halts that one `resume` by `caller` lifts. `halts` may come from several groups.
 ///
 /// A machine lifts only its own halts. Any other caller lifts one deliberate halt: its own newest, or else the
 /// newest of all. Failures are lifted only if there is no deliberate halt, so a script's `halt` and `resume`
@@ -85,16 +89,17 @@ pub fn lifted_by<'a>(caller: &str, halts: impl Iterator<Item = &'a Halt>) -> Vec
     deliberate
 }
 
-/// Since when an observer has seen each halt with a time limit, by group.
+/// Tracks, per group, when this process first saw each timed halt, in order to detect its expiry.
 ///
-/// The store ends these halts by a lease, and etcd gives a lease its full time again with each new leader. So each
-/// observer measures, on its own monotonic clock, how long it has seen one and the same halt, as it does with
-/// [holders](super::overdue). One that has just started leaves it to the others, and to the lease.
+/// etcd expires timed halts with a lease, but resets the lease to its full time whenever a new
+/// leader is elected. So each observer also measures, on its own monotonic clock, how long it has
+/// seen the same halt, as it does for [holders](super::overdue). An observer that has just started
+/// leaves the expiry to other observers and to the lease.
 #[derive(Clone, Debug, Default)]
 pub struct Halts(BTreeMap<String, Vec<(Halt, Mono)>>);
 
 impl Halts {
-    /// Looks at the groups; answers the halts that are over, with their groups.
+    /// Records the current halts, and returns the expired ones with their group names.
     pub fn look(&mut self, views: &Views, now: Mono) -> Vec<(String, Halt)> {
         let mut over = Vec::new();
         for (group, view) in views {
@@ -113,7 +118,8 @@ impl Halts {
     }
 }
 
-/// A halt that ends by itself, with the seconds it was made for. Both times are of one clock.
+/// Returns a timed halt with its duration in seconds, or `None` if it has no time limit. Start and
+/// expiry come from the same clock, so they can be subtracted.
 fn lasting(halt: &Halt) -> Option<(&Halt, u64)> {
     let secs = halt.expires?.as_second() - halt.since.as_second();
     Some((halt, u64::try_from(secs).ok().filter(|secs| *secs > 0)?))
@@ -176,8 +182,8 @@ mod tests {
         assert!(!over(&mut observer, Some(halt(Some(60))), 1059));
         assert!(over(&mut observer, Some(halt(Some(60))), 1060));
         assert!(!over(&mut Halts::default(), Some(halt(Some(60))), 1060), "a new observer waits");
-        assert!(!over(&mut observer, Some(halt(Some(90))), 1060), "another halt has its own time");
-        assert!(!over(&mut observer, Some(halt(None)), 1_000_000), "until somebody resumes");
+        assert!(!over(&mut observer, Some(halt(Some(90))), 1060), "a different halt is timed separately");
+        assert!(!over(&mut observer, Some(halt(None)), 1_000_000), "lasts until the group is resumed");
         assert!(!over(&mut observer, None, 1_000_000));
     }
 }

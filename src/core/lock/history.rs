@@ -1,57 +1,54 @@
-//! What happened to a group's semaphore, one entry a change.
+//! The audit history of a group's semaphore, with one entry per change.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::semaphore::Holder;
 
-/// One change.
+/// One change in the history of a group's semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
-    /// When, by the wall clock of whoever made the change; for people only.
+    /// Time of the change, by its author's wall clock; for display only.
     pub at: Timestamp,
-    /// What was done.
-    pub what: What,
-    /// The node it was done to; empty when it concerns the group.
+    #[serde(rename = "what")] pub what: What,
+    /// Id of the affected node; empty if the change concerns the whole group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Host name of that node, or what changed, for people.
+    /// Display text: the affected node's host name, or a description of a change to the group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Who did it: a host name, or an admin.
+    /// The author of the change: a host name, or an administrator.
     pub by: String,
-    /// Why.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The plan it is about, if any.
+    /// Id of the update plan that the change relates to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
 }
 
-/// Kinds of changes.
+/// The kind of change that a history entry records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum What {
-    /// A node took a slot in its turn.
+    /// A node acquired a lock slot through the queue.
     Locked,
-    /// A node gave its slot back.
+    /// A node released its lock slot.
     Unlocked,
-    /// An admin took a slot for a node.
+    /// An administrator took a lock slot on behalf of a node.
     LockedByHand,
-    /// An admin took a slot away from a node.
+    /// An administrator forcibly released a node's lock slot.
     UnlockedByForce,
-    /// The group was stopped.
     Halted,
-    /// The group was let go on.
+    /// A halt of the group was lifted or has expired.
     Resumed,
-    /// The number of slots was changed.
+    /// The number of lock slots was changed.
     MaxSet,
-    /// A holder was seen to need longer than it expected to.
+    /// A node was seen to hold its lock slot for longer than it expected.
     Overdue,
 }
 
 impl What {
-    /// Its stable word.
+    /// Returns the action's stable name, as it is serialized and displayed.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -68,7 +65,8 @@ impl What {
 }
 
 impl Entry {
-    /// What `holder` does itself, at `at`.
+    /// Creates the history entry for an action that `holder` performs itself, such as locking or
+    /// unlocking.
     #[must_use]
     pub fn own(what: What, holder: &Holder, at: Timestamp) -> Self {
         Self {

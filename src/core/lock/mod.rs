@@ -1,4 +1,5 @@
-//! The reboot lock: who may be down, and whose turn it is.
+//! The rules of the reboot lock: which machines may be down, and which one goes next. They are pure
+//! functions; the `lockkeeper-lock` crate applies them to a lock store.
 
 pub mod change;
 pub mod halts;

@@ -1,25 +1,25 @@
-//! Which holders need longer than they expected to?
+//! Detects nodes that hold their lock slot for longer than they expected.
 //!
-//! No clocks are compared across machines: each observer measures, on its own monotonic clock, how
-//! long it has seen one and the same holder. One that has just started to look is patient again.
+//! Clocks of different machines are never compared: each observer measures, on its own monotonic
+//! clock, how long it has seen the same holder. An observer that restarts counts from zero again.
 
 use std::collections::BTreeMap;
 
 use super::semaphore::{Holder, Views};
 use crate::time::Mono;
 
-/// What an observer remembers of the holders it sees.
+/// Tracks when this process first saw each lock holder, in order to detect overdue ones.
 #[derive(Clone, Debug, Default)]
 pub struct Overdue {
     first_seen: BTreeMap<Stay, Mono>,
 }
 
-/// One holder's stay in one group.
+/// Identifies one acquisition of a lock slot: group, node id, nonce and time of acquisition.
 type Stay = (String, String, String, jiff::Timestamp);
 
 impl Overdue {
-    /// Looks at the groups; answers the holders that are overdue and not marked so yet, with their
-    /// groups. A holder that does not say how long it needs is never overdue.
+    /// Records the current holders, and returns those that are overdue but not yet marked, with
+    /// their group names. A holder without an expected duration is never overdue.
     pub fn look(&mut self, views: &Views, now: Mono) -> Vec<(String, Holder)> {
         let mut seen = BTreeMap::new();
         let mut found = Vec::new();
@@ -34,7 +34,7 @@ impl Overdue {
                 }
             }
         }
-        // Groups that are not in these views are remembered.
+        // Keep the entries of groups that `views` does not cover.
         self.first_seen.retain(|(group, ..), _| !views.contains_key(group));
         self.first_seen.extend(seen);
         found
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(late(&mut observer, &held, 1000), [""; 0]);
         assert_eq!(late(&mut observer, &held, 1059), [""; 0]);
         assert_eq!(late(&mut observer, &held, 1060), ["a"]);
-        assert_eq!(late(&mut observer, &held.with_overdue("a", "n"), 1100), [""; 0], "once");
+        assert_eq!(late(&mut observer, &held.with_overdue("a", "n"), 1100), [""; 0], "reported only once");
         assert_eq!(late(&mut Overdue::default(), &held, 1100), [""; 0], "a new observer waits");
     }
 

@@ -1,159 +1,160 @@
-//! etcd's own members, as they were seen, and what follows for a machine that carries one.
+//! The observed state of the etcd cluster, and the rules that protect its quorum from reboots.
 //!
-//! The lock lives in etcd, and etcd may live on the machines that the lock lets down. So a machine
-//! with a member goes down only while all voters are well, and counts as back only when they are again.
+//! The lock is stored in etcd, and etcd may run on the machines that the lock allows to reboot. So
+//! a machine that hosts an etcd member goes down only while all voting members are healthy, and
+//! counts as back in service only when they are healthy again.
 
 use super::quorum_error::Fault;
 pub use super::quorum_error::{Ailment, PlaceUnknown, QuorumPause, Unhealthy};
 use crate::workloads::health::Evidence;
 
-/// Entries a voter may be behind the furthest one. etcd keeps this many for slow followers; one that
-/// is further behind needs a whole snapshot first.
+/// Maximum number of Raft log entries that a healthy voter may lag behind. etcd keeps this many for
+/// slow followers; a member that lags further needs a full snapshot first.
 const LAG: u64 = 5000;
-/// With fewer endpoints than this there are likely to be members that are none.
+/// If etcd hides its member list and fewer endpoints than this are configured, the cluster probably
+/// has members that we do not know of.
 const FEW: usize = 3;
 
-/// One look at the cluster behind the lock store.
+/// A snapshot of the etcd cluster that stores the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// Every member in the cluster's own list.
+    /// All members in etcd's member list.
     pub members: Vec<Member>,
-    /// Alarms that are raised now.
+    /// The currently active etcd alarms.
     pub alarms: Vec<Alarm>,
-    /// The endpoints that were asked.
+    /// The configured etcd endpoints that were queried.
     pub endpoints: Vec<Endpoint>,
-    /// A quorum has answered a question of ours in this look.
+    /// A request that needs a quorum succeeded while this snapshot was taken.
     pub confirmed: bool,
-    /// Why etcd does not tell who its members are, where it does not. Then those at the endpoints are
-    /// known, and there may be others.
+    /// The error, if etcd refused to list its members. In that case only the members at the
+    /// configured endpoints are known, and there may be others.
     pub unlisted: Option<String>,
 }
 
-/// One member of the cluster.
+/// One member of the etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id; people and `etcdctl` write it in hex.
+    /// The etcd member id. `etcdctl` and our messages show it in hex.
     pub id: u64,
-    /// Its name; empty until it has been started for the first time.
+    /// The member's name; empty until the member has started for the first time.
     pub name: String,
-    /// Where clients are told to reach it.
+    /// The URLs that the member advertises to clients.
     pub client_urls: Vec<String>,
-    /// Where other members reach it.
+    /// The URLs that the member advertises to other members.
     pub peer_urls: Vec<String>,
-    /// Follows without a vote.
+    /// The member is a Raft learner: it replicates the log but does not vote.
     pub learner: bool,
-    /// Where it runs.
     pub place: Place,
-    /// What it says of itself, or why that is not known.
+    /// The status that the member reported, or why it could not be queried.
     pub answer: Result<Status, Unheard>,
 }
 
-/// Why nothing is known of a member.
+/// Why the status of an etcd member could not be queried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unheard {
-    /// In words.
     pub why: String,
-    /// Nobody answers where it should be. Otherwise something does, or it could not be asked, and it may
-    /// be well.
+    /// True if nothing responds at the member's address. If false, something else responded or the
+    /// member could not be queried, so it may still be healthy.
     pub silent: bool,
 }
 
 impl Unheard {
-    /// Nobody answers.
+    /// Creates the error for an etcd member at whose address nothing responds.
     #[must_use]
     pub fn silent(why: &str) -> Self {
         Self { why: why.to_owned(), silent: true }
     }
 
-    /// It could not be asked.
+    /// Creates the error for an etcd member that could not be queried and may still be healthy.
     #[must_use]
     pub fn unknown(why: &str) -> Self {
         Self { why: why.to_owned(), silent: false }
     }
 }
 
-/// Where a member runs, seen from the machine that asks.
+/// Whether an etcd member runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// On this very machine.
     Here,
-    /// On another machine.
     Elsewhere,
-    /// It cannot be determined; why.
+    /// The member's location cannot be determined; holds the reason.
     Unknown(String),
 }
 
-/// What a member says of itself.
+/// The status that an etcd member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Version of etcd, such as `3.5.16`; empty when it may not be asked.
+    /// The etcd version, such as `3.5.16`; empty if we lack the permission to query it.
     pub version: String,
-    /// Whom it follows.
+    /// The Raft leader as this member sees it.
     pub leader: Leader,
-    /// The last entry of the log it knows to be committed; `None` when it may not be asked.
+    /// Index of the last Raft log entry that the member knows to be committed; `None` if we lack
+    /// the permission to query it.
     pub raft_index: Option<u64>,
-    /// Bytes of its database file.
+    /// Size of the member's database file, in bytes.
     pub db_size: u64,
-    /// Bytes of them in use.
+    /// Bytes of the database file that are in use.
     pub db_in_use: u64,
-    /// Bytes the file may grow to; `None` when the member does not say (before 3.6).
+    /// Maximum size of the database file, in bytes; `None` before etcd 3.6, which does not report
+    /// it.
     pub db_quota: Option<u64>,
-    /// Other complaints of its own.
+    /// Other errors that the member reports about itself.
     pub errors: Vec<String>,
 }
 
-/// Whom a member follows.
+/// The Raft leader as one etcd member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
-    /// It sees no leader.
+    /// The member sees no leader.
     None,
-    /// The member of this id, perhaps itself.
+    /// The leader's member id, which may be the reporting member's own.
     Member(u64),
-    /// There is one, but we may not ask who (access control of some versions of etcd).
+    /// There is a leader, but the access control of some etcd versions hides its id from us.
     Hidden,
 }
 
-/// An alarm that a member has raised. It stays raised until an admin disarms it.
+/// An alarm that an etcd member has raised. It stays active until an administrator disarms it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// Id of the member that raised it.
+    /// Id of the etcd member that raised the alarm.
     pub member: u64,
-    /// etcd's word: `NOSPACE`, `CORRUPT`.
+    /// etcd's name for the alarm type, such as `NOSPACE` or `CORRUPT`.
     pub word: String,
 }
 
-/// An endpoint that was asked.
+/// The result of querying one configured etcd endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// As it is configured.
+    /// The endpoint's URL, as configured.
     pub url: String,
-    /// Id of the member that answers there, or why none does.
+    /// Id of the etcd member that responded at this endpoint, or the error if none did.
     pub answer: Result<u64, String>,
 }
 
-/// What was done about leadership before this machine goes down.
+/// The result of moving etcd's leadership away from this machine before it goes down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Aside {
-    /// Name of the member that leads now, if it was handed over.
+    /// Name of the new etcd leader, if leadership was handed over.
     pub handed_to: Option<String>,
-    /// What etcd will suffer while this machine is down, if anything.
+    /// A warning about how etcd is affected while this machine is down, if it is.
     pub warning: Option<String>,
 }
 
 impl Member {
-    /// Its name for people; its id when it has none yet.
+    /// Returns the member's name for messages, or its id if it has no name yet.
     #[must_use]
     pub fn title(&self) -> String {
         if self.name.is_empty() { format!("{:x} (unnamed)", self.id) } else { self.name.clone() }
     }
 
-    /// It runs on this machine.
+    /// Returns whether the etcd member runs on this machine.
     #[must_use]
     pub fn here(&self) -> bool {
         self.place == Place::Here
     }
 
-    /// What is wrong with it, if anything does; `newest` is the furthest log of the cluster.
+    /// Returns why the etcd member is unhealthy, or `None` if it is healthy. `max_raft_index` is
+    /// the highest Raft index in the cluster.
     #[must_use]
     pub fn ailment(&self, newest: u64) -> Option<Ailment> {
         match &self.answer {
@@ -170,27 +171,25 @@ impl Member {
 }
 
 impl Cluster {
-    /// The members that vote.
+    /// Returns the voting members, that is, all except learners.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.learner)
     }
 
-    /// Voters that must agree for anything to be written.
+    /// Returns the number of voting members that must agree on a write.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 
-    /// A member of this cluster is known to run on this machine.
+    /// Returns whether an etcd member is known to run on this machine.
     #[must_use]
     pub fn member_here(&self) -> bool {
         self.members.iter().any(Member::here)
     }
 
-    /// Whether a member runs on this machine.
-    ///
-    /// # Errors
-    /// Why that cannot be determined.
+    /// Returns whether an etcd member runs on this machine, or an error if that cannot be
+    /// determined.
     pub fn carries_member(&self) -> Result<bool, PlaceUnknown> {
         match self.place_unknown() {
             Some(why) if !self.member_here() => Err(why),
@@ -198,36 +197,37 @@ impl Cluster {
         }
     }
 
-    /// The member of this id.
     #[must_use]
     pub fn member(&self, id: u64) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The furthest log of all.
+    /// Returns the highest Raft index that any member reports.
     #[must_use]
     pub fn newest(&self) -> u64 {
         let known = self.members.iter().filter_map(|member| member.answer.as_ref().ok());
         known.filter_map(|status| status.raft_index).max().unwrap_or(0)
     }
 
-    /// The voters that are not well, each with its ailment.
+    /// Returns each unhealthy voting member with its problem.
     #[must_use]
     pub(crate) fn ill(&self) -> Vec<(&Member, Ailment)> {
         let newest = self.newest();
         self.voters().filter_map(|member| Some((member, member.ailment(newest)?))).collect()
     }
 
-    /// The store can be written: a quorum has answered, or enough voters see a leader.
+    /// Returns whether etcd can accept writes: a request that needs a quorum succeeded, or enough
+    /// voters see a leader.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         let led = |member: &&Member| member.answer.as_ref().is_ok_and(|s| s.leader != Leader::None);
         self.confirmed || self.voters().filter(led).count() >= self.needed()
     }
 
-    /// The quorum is lost, as far as can be told from one place: those who answer say that they see no
-    /// leader, and where the others should be nobody answers. Whatever is not known speaks against it,
-    /// since what helps against a lost quorum destroys one that is there.
+    /// Returns whether etcd has certainly lost its quorum, as far as one machine can tell: the
+    /// members that respond see no leader, and nothing responds at the other members' addresses.
+    /// Any uncertainty yields `false`, because the recovery from a lost quorum destroys a cluster
+    /// that still has one.
     #[must_use]
     pub fn has_lost_quorum(&self) -> bool {
         let missed = |member: &Member| match &member.answer {
@@ -238,14 +238,15 @@ impl Cluster {
         !self.confirmed && (1..self.needed()).contains(&answering) && self.voters().all(missed)
     }
 
-    /// A member that is there does not tell us how it is, beyond that it sees a leader.
+    /// Returns whether a member responds but hides its status from us, except that it sees a
+    /// leader.
     #[must_use]
     pub fn is_half_seen(&self) -> bool {
         let little = |status: &Status| status.leader == Leader::Hidden;
         self.members.iter().any(|member| member.answer.as_ref().is_ok_and(little))
     }
 
-    /// The member that leads, by what the voters say.
+    /// Returns the member that most voters report as their leader.
     #[must_use]
     pub fn leader(&self) -> Option<&Member> {
         let said = |id: u64| {
@@ -255,11 +256,13 @@ impl Cluster {
         self.voters().filter(|member| said(member.id) > 0).max_by_key(|member| said(member.id))
     }
 
-    /// Would etcd lose its quorum, or its last spare voter, if this machine went down now? *Yes*
-    /// gives the reasons not to. A member here that is not well is one too: the slot would not be
-    /// given back while it is so, and the whole fleet would wait for it. A cluster of one or two voters always loses its quorum with a
-    /// reboot, and so does one that is all on this machine; that is no reason against it, since the
-    /// lock is durable and the quorum comes back with the machine.
+    /// Returns whether etcd would lose its quorum, or its last spare voter, if this machine went
+    /// down now. `Yes` lists the reasons not to go down.
+    ///
+    /// An unhealthy local member is such a reason too: the lock slot would not be released until it
+    /// recovers, and the whole fleet would wait. A cluster of one or two voters, or one that runs
+    /// entirely on this machine, loses its quorum with every reboot. That is allowed, because the
+    /// lock is durable and the quorum returns with the machine.
     #[must_use]
     pub fn risk(&self) -> Evidence {
         if let Err(error) = self.carries_member() {
@@ -271,8 +274,8 @@ impl Cluster {
         if let Some(why) = self.unlisted.as_ref().filter(|_| self.voters().count() < FEW) {
             return Evidence::Unknown {
                 why: format!(
-                    "a member of etcd runs on this machine, and how the others are is not known, since \
-                     etcd does not say who they are ({why}): name all of them in etcd.endpoints"
+                    "an etcd member runs on this machine, and the health of the other members is unknown \
+                        because etcd does not list them ({why}): add all members to etcd.endpoints"
                 ),
             };
         }
@@ -281,7 +284,8 @@ impl Cluster {
         if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
     }
 
-    /// So many voters, but not all of three or more, run on this machine that it can never go down.
+    /// Returns a fault if so many voters run on this machine that it can never go down. Clusters of
+    /// one or two voters, and clusters that run entirely on this machine, are exempt.
     #[must_use]
     pub(crate) fn crowded(&self) -> Option<Fault> {
         let (voters, left) = (self.voters().count(), self.voters().filter(|m| !m.here()).count());
@@ -292,11 +296,8 @@ impl Cluster {
         })
     }
 
-    /// All voters are well again. A machine that carries a member is back in service only then; for
-    /// any other machine this is always so.
-    ///
-    /// # Errors
-    /// What is not well.
+    /// Checks that etcd has no alarms and that all voters are healthy. A machine that hosts an etcd
+    /// member is back in service only then; on any other machine the check always passes.
     pub fn all_well(&self) -> Result<(), Unhealthy> {
         if !self.member_here() {
             return Ok(());
@@ -305,7 +306,7 @@ impl Cluster {
         if faults.is_empty() { Ok(()) } else { Err(Unhealthy(faults)) }
     }
 
-    /// What etcd suffers while this machine is down, when that cannot be helped.
+    /// Returns a warning if etcd unavoidably loses its quorum while this machine is down.
     #[must_use]
     pub fn pause(&self) -> Option<QuorumPause> {
         let here = self.voters().filter(|member| member.here()).count();
@@ -313,8 +314,9 @@ impl Cluster {
         (here > 0 && voters - here < self.needed()).then_some(QuorumPause { here, voters })
     }
 
-    /// Who leads on this machine, and who should lead instead: a voter elsewhere that is well, the
-    /// one with the furthest log. `None` when nothing is to be handed over, or to nobody.
+    /// Returns the local etcd leader and the member that should take over: the healthy remote voter
+    /// with the highest Raft index. Returns `None` if the leader is not local or there is no
+    /// candidate.
     #[must_use]
     pub fn successor(&self) -> Option<(&Member, &Member)> {
         let leader = self.leader().filter(|member| member.here())?;
@@ -324,14 +326,14 @@ impl Cluster {
         Some((leader, self.voters().filter(fit).max_by_key(index)?))
     }
 
-    /// The alarms, and the voters that are not well.
+    /// Returns a fault for each active alarm and each unhealthy voter.
     fn faults(&self) -> Vec<Fault> {
         let ill = self.ill().into_iter();
-        let ill = ill.map(|(member, ailment)| Fault::Ill { member: member.title(), ailment });
+        let ill = ill.map(|(member, problem)| Fault::Ill { member: member.title(), problem });
         self.alarms.iter().map(|alarm| self.alarmed(alarm)).chain(ill).collect()
     }
 
-    /// An alarm, with the title of the member that has raised it.
+    /// Converts an etcd alarm into a fault that names the member which raised it.
     pub(crate) fn alarmed(&self, alarm: &Alarm) -> Fault {
         let member = self.member(alarm.member);
         let title = member.map_or_else(|| format!("{:x}", alarm.member), Member::title);
@@ -371,7 +373,8 @@ mod tests {
         }
     }
 
-    /// `size` voters, of which the first `here` run on this machine; the first one leads.
+    /// Builds a cluster of `size` voters, of which the first `here` run on this machine. The first
+    /// voter is the leader.
     fn cluster(size: u64, here: u64) -> Cluster {
         let place = |id| if id <= here { Place::Here } else { Place::Elsewhere };
         let members = (1..=size).map(|id| member(id, place(id))).collect();
@@ -413,14 +416,14 @@ mod tests {
     fn one_other_voter_that_is_not_well_is_enough_to_refuse() {
         for size in 2..=7 {
             let said = reasons(&silent(cluster(size, 1), 2));
-            assert_eq!(said, ["etcd member m2 is not well (connection refused)"], "{size} members");
+            assert_eq!(said, ["etcd member m2 is unhealthy (connection refused)"], "{size} members");
         }
     }
 
     #[test]
     fn a_member_here_that_is_not_well_forbids_it_too() {
         let said = reasons(&silent(cluster(3, 1), 1));
-        assert_eq!(said, ["etcd member m1 is not well (connection refused)"]);
+        assert_eq!(said, ["etcd member m1 is unhealthy (connection refused)"]);
     }
 
     #[test]
@@ -448,7 +451,7 @@ mod tests {
         let lost = with(cluster(3, 0), 3, |m| m.place = Place::Unknown("unknown host".to_owned()));
         assert_eq!(
             lost.risk(),
-            Evidence::Unknown { why: "where etcd member m3 runs: unknown host".to_owned() }
+            Evidence::Unknown { why: "cannot determine where etcd member m3 runs: unknown host".to_owned() }
         );
         assert!(lost.carries_member().is_err());
         let here = with(lost, 1, |m| m.place = Place::Here);
@@ -474,15 +477,15 @@ mod tests {
     fn every_ailment_has_its_words() {
         let problems = |cluster: &Cluster| reasons(cluster).join("; ");
         let leaderless = status(cluster(3, 1), 2, |s| s.leader = Leader::None);
-        assert!(problems(&leaderless).contains("m2 is not well (it sees no leader)"));
+        assert!(problems(&leaderless).contains("m2 is unhealthy (it sees no leader)"));
         let behind = status(cluster(3, 1), 1, |s| s.raft_index = Some(5101));
-        assert!(problems(&behind).contains("m2 is not well (it is 5001 entries behind)"));
+        assert!(problems(&behind).contains("m2 is unhealthy (it is 5001 entries behind)"));
         let near = status(cluster(3, 1), 1, |s| s.raft_index = Some(5100));
         assert_eq!(near.risk(), Evidence::No);
         let sick = status(cluster(3, 1), 3, |s| s.errors = vec!["disk".to_owned()]);
-        assert!(problems(&sick).contains("m3 is not well (disk)"));
+        assert!(problems(&sick).contains("m3 is unhealthy (disk)"));
         let new = with(silent(cluster(3, 1), 3), 3, |m| m.name = String::new());
-        assert!(problems(&new).contains("3 (unnamed) is not well (it has not started yet"));
+        assert!(problems(&new).contains("3 (unnamed) is unhealthy (it has not started yet"));
         let alarmed = Cluster {
             alarms: vec![Alarm { member: 2, word: "NOSPACE".to_owned() }],
             ..cluster(3, 1)
@@ -496,7 +499,7 @@ mod tests {
         assert_eq!(cluster(3, 1).all_well(), Ok(()));
         for id in 1..=3 {
             let said = silent(cluster(3, 1), id).all_well().unwrap_err().to_string();
-            assert_eq!(said, format!("etcd member m{id} is not well (connection refused)"));
+            assert_eq!(said, format!("etcd member m{id} is unhealthy (connection refused)"));
         }
     }
 
@@ -511,7 +514,7 @@ mod tests {
         );
         assert!(cluster(2, 1).pause().is_some());
         assert_eq!(cluster(3, 1).pause(), None);
-        assert_eq!(learner(cluster(3, 1), 1).pause(), None, "a learner is not missed");
+        assert_eq!(learner(cluster(3, 1), 1).pause(), None, "the quorum does not need a learner");
     }
 
     #[test]
@@ -545,9 +548,9 @@ mod tests {
         let lost = silent(silent(cut_off(cluster(3, 0), 1), 2), 3);
         assert!(lost.has_lost_quorum() && !lost.has_quorum());
         let led = silent(silent(cluster(3, 0), 2), 3);
-        assert!(!led.has_lost_quorum(), "the one that answers sees a leader");
+        assert!(!led.has_lost_quorum(), "the responding member sees a leader");
         let refused = with(lost.clone(), 3, |m| m.answer = Err(Unheard::unknown("no certificate")));
-        assert!(!refused.has_lost_quorum(), "one that refuses us is there");
+        assert!(!refused.has_lost_quorum(), "a member that rejects our request is still running");
         let confirmed = Cluster { confirmed: true, ..lost };
         assert!(confirmed.has_quorum() && !confirmed.has_lost_quorum());
         assert!(!silent(cut_off(cut_off(cluster(3, 0), 1), 2), 3).has_lost_quorum());

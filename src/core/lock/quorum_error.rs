@@ -1,32 +1,32 @@
-//! What can be wrong with an etcd cluster, as [`super::quorum`] finds it. A member is named by its title.
+//! The problems that [`super::quorum`] can find in an etcd cluster. Members appear in them under
+//! their display names.
 
-/// What is wrong with a member.
+/// Why an etcd member is unhealthy.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ailment {
-    /// It was added and has never run; holds the error of the request to it.
+    /// The member was added but has never started; holds the error of the status request.
     #[error("it has not started yet: {0}")]
     NotStarted(String),
-    /// It does not answer; holds the error of the request to it.
+    /// The member does not respond; holds the error of the status request.
     #[error("{0}")]
     NoAnswer(String),
-    /// It sees no leader.
     #[error("it sees no leader")]
     NoLeader,
-    /// It reports these errors.
+    /// The member reports these errors about itself.
     #[error("{}", .0.join(", "))]
     Errors(Vec<String>),
-    /// Its log is this many entries behind.
+    /// The member's Raft log lags behind by this many entries.
     #[error("it is {0} entries behind")]
     Behind(u64),
 }
 
-/// A fault of the cluster.
+/// A problem in the etcd cluster that keeps a machine with an etcd member from going down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
     #[error("etcd member {member} has raised the alarm {alarm}")]
     Alarm { member: String, alarm: String },
-    #[error("etcd member {member} is not well ({ailment})")]
-    Ill { member: String, ailment: Ailment },
+    #[error("etcd member {member} is unhealthy ({problem})")]
+    Ill { member: String, problem: Ailment },
     #[error(
         "{here} of etcd's {voters} voting members run on this machine: {} would be left, \
          {needed} are needed; move one elsewhere",
@@ -35,25 +35,25 @@ pub(crate) enum Fault {
     Crowded { here: usize, voters: usize, needed: usize },
 }
 
-/// The cluster has alarms, or voters with an [`Ailment`].
+/// The etcd cluster has active alarms or unhealthy voters.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.iter().map(Fault::to_string).collect::<Vec<_>>().join("; "))]
 pub struct Unhealthy(pub(super) Vec<Fault>);
 
-/// It is not known on which machine a member runs.
+/// It cannot be determined on which machine an etcd member runs.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("where etcd member {member} runs: {why}")]
+#[error("cannot determine where etcd member {member} runs: {why}")]
 pub struct PlaceUnknown {
     pub(super) member: String,
-    /// As the lookup of its address has reported it.
+    /// The error from resolving the member's address.
     pub(super) why: String,
 }
 
 /// etcd has no quorum while this machine is down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "etcd has {voters} voting member(s), {here} of them on this machine: it has no quorum \
-     while this machine is down, and nobody can take or give back a slot until it is up"
+    "etcd has {voters} voting member(s), {here} of them on this machine: it has no quorum while this machine \
+        is down, so no machine can take or release a slot until this one is up again"
 )]
 pub struct QuorumPause {
     pub(super) here: usize,

@@ -1,156 +1,159 @@
-//! The reboot semaphore as a plain value: who may be down, and why nobody else may.
+//! The reboot semaphore of one group as a plain value: its holders, its limit and its halts.
 //!
-//! Stores (etcd, a local file) keep this value and change it only with these functions, inside a
-//! compare-and-swap on the revision they read.
+//! The lock stores (etcd, a local file) persist this value. They change it only through these
+//! functions, in a compare-and-swap on the revision that they read.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The group of the nodes that carry a member of etcd: one slot, whatever other groups they are in.
+/// The lock group of all nodes that host an etcd member. It has one slot, which these nodes need in
+/// addition to the slots of their other groups.
 pub const MEMBERS_GROUP: &str = "etcd-members";
 
-/// Groups a node may be in. etcd takes 128 operations in one transaction, and a look needs up to seven a group.
+/// Maximum number of lock groups per node. etcd allows 128 operations in one transaction, and
+/// reading a group takes up to seven.
 pub const MOST_GROUPS: usize = 8;
 
-/// Whether a group may be called so: letters, digits, `.` and `-`.
+/// Returns whether `text` is a valid lock group name: letters, digits, `.` and `-`.
 #[must_use]
 pub fn is_group_name(text: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'-';
     !text.is_empty() && text.bytes().all(good)
 }
 
-/// What one look at several groups shows, by group.
+/// Snapshots of several lock groups, by group name.
 pub type Views = BTreeMap<String, SlotsView>;
 
-/// Format of the stored value; a store refuses a newer one rather than truncate it.
+/// Schema version of the stored semaphore. A store rejects a newer version rather than drop fields
+/// that it does not know.
 pub const SCHEMA: u32 = 1;
 
-/// The value under `<prefix>/groups/<group>/slots`.
+/// The semaphore of one lock group, stored under `<prefix>/groups/<group>/slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Slots {
-    /// [`SCHEMA`].
+    /// The version of the stored format; see [`SCHEMA`].
     pub schema: u32,
     /// How many nodes may be down at once; at least 1.
     pub max: u32,
-    /// Who holds a slot now, sorted by node.
+    /// The nodes that currently hold a lock slot, sorted by node id.
     pub holders: Vec<Holder>,
-    /// While present, nobody is admitted. Of several halts, this is the one that lasts longest.
+    /// While this is set, no node gets a lock slot. If the group has several halts, this is the one
+    /// that lasts longest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
-    /// The other [halts](super::halts). Version 0.1 ignores this field, and drops it when it writes.
+    /// The group's remaining [halts](super::halts). Version 0.1 ignores this field, and drops it
+    /// when it writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_halts: Vec<Halt>,
 }
 
-/// One holder of a slot.
+/// A node that holds a lock slot. The same type describes a claim, that is, a request for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Holder {
     /// Node id: the application-specific machine id, 32 hex digits.
     pub node: String,
-    /// Host name, for people.
+    /// Host name, for display.
     pub name: String,
-    /// Tells two machines with one (cloned) node id apart; empty when an admin locked.
+    /// Distinguishes cloned machines that share a node id; empty if an administrator took the slot.
     pub nonce: String,
-    /// The holder's own wall clock when it took the slot; for people only, never compared.
+    /// When the holder took the slot, by its own wall clock; for display only, never compared.
     pub since: Timestamp,
-    /// Why it wants to be down.
+    /// Why the node needs to go down.
     pub reason: String,
-    /// The plan it applies, if any (its id).
+    /// Id of the update plan that the node applies, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// Boot id it took the slot in.
+    /// The node's boot id at the time when it took the slot.
     pub boot_id: String,
-    /// How long it expects to need the slot, in seconds; 0 when it does not say.
+    /// How long the node expects to need the slot, in seconds; 0 if it gives no estimate.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub expected_secs: u64,
-    /// Somebody who waits has seen it hold the slot for longer than it expected to.
+    /// An observer has seen the node hold the slot for longer than `expected_secs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overdue: bool,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands it over so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 fn is_zero(secs: &u64) -> bool {
     *secs == 0
 }
 
-/// The group is stopped: nobody is admitted until an admin resumes it.
+/// A halt of a lock group: no node gets a slot until the halt is lifted or expires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Halt {
-    /// What went wrong, in words.
+    /// Human-readable reason for the halt.
     pub reason: String,
-    /// Host name of the node, or the admin, that halted.
+    /// The author of the halt: a node's host name, or an administrator.
     pub by: String,
-    /// Wall clock of whoever halted; for people only.
+    /// When the halt began, by its author's wall clock; for display only.
     pub since: Timestamp,
-    /// The plan that failed, if one did.
+    /// Id of the update plan whose failure caused the halt, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// When it ends by itself, by the wall clock of whoever halted; for people only: the store keeps
-    /// the time. Without, it ends when an admin resumes the group.
+    /// When the halt expires, by its author's wall clock. This is for display only: the lock store
+    /// enforces the time limit. With `None`, the halt lasts until an administrator resumes the
+    /// group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
 }
 
-/// One waiter, in queue order.
+/// A node's entry in the queue for a lock slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ticket {
     /// Node id.
     pub node: String,
-    /// Host name, for people.
+    /// Host name, for display.
     pub name: String,
-    /// As in [`Holder::nonce`].
+    /// Identifies the node's installation; see [`Holder::nonce`].
     pub nonce: String,
-    /// Why it waits.
+    /// Why the node needs a lock slot.
     pub reason: String,
-    /// The plan it wants to apply, if any.
+    /// Id of the update plan that the node wants to apply, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
 }
 
-/// What one look at a group shows.
+/// A snapshot of one lock group: its semaphore and its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotsView {
-    /// The semaphore.
     pub slots: Slots,
-    /// Waiters, first in line first.
+    /// The waiting nodes, in queue order.
     pub queue: Vec<Ticket>,
-    /// The group settles after an unlock: nobody is admitted yet.
+    /// The group is in its settle time after an unlock, during which no node gets a slot.
     pub settling: bool,
 }
 
-/// Why a slot was not given.
+/// Why the semaphore rejected a claim or a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// All slots are taken.
     #[error("all {max} slot(s) are taken")]
     Full {
-        /// The semaphore's max.
+        /// The group's number of lock slots.
         max: u32,
     },
-    /// The group is halted.
     #[error("the group is halted by {}: {}", .0.by, .0.reason)]
     Halted(Halt),
-    /// Another machine holds a slot, or waits for one, under this node id.
+    /// Another machine holds or waits for a lock slot under the same node id.
     #[error(
         "node id {node} is in use by another installation ({name}): two machines share one machine-id"
     )]
     DuplicateNode {
-        /// The shared node id.
         node: String,
         /// Host name of the other machine.
         name: String,
     },
-    /// The node has a slot already: an admin took it by hand, or the node did and an admin asks.
+    /// The node already has a lock slot, and either that slot or the new claim is an
+    /// administrator's manual lock.
     #[error("{name} already has a slot: {reason}")]
     AlreadyHeld {
-        /// Host name in the holder's record.
+        /// Host name of the current holder.
         name: String,
         /// Why the slot was taken.
         reason: String,
     },
-    /// `max` would be less than 1.
+    /// The requested number of lock slots is less than 1.
     #[error("max must be at least 1")]
     BadMax,
 }
@@ -162,13 +165,13 @@ impl Default for Slots {
 }
 
 impl Holder {
-    /// Taken by an admin's hand: no installation stands behind it.
+    /// Returns whether an administrator took this slot manually, so that no agent will release it.
     #[must_use]
     pub fn by_hand(&self) -> bool {
         self.nonce.is_empty()
     }
 
-    /// Why `claim`, for the same node but not the same claim, cannot have this slot too.
+    /// Returns the refusal for `claim`, a different claim under this holder's node id.
     fn refuses(&self, claim: &Self) -> Refusal {
         if self.by_hand() || claim.by_hand() {
             return Refusal::AlreadyHeld { name: self.name.clone(), reason: self.reason.clone() };
@@ -178,37 +181,37 @@ impl Holder {
 }
 
 impl Slots {
-    /// Slots free now: never negative, also when `max` was lowered below the number of holders.
+    /// Returns the number of free slots. It is 0 if `max` was lowered below the number of holders.
     #[must_use]
     pub fn available(&self) -> u32 {
         self.free(0)
     }
 
-    /// Slots free now when up to `quarantine` overdue holders do not count.
+    /// Returns the number of free slots, ignoring up to `quarantine` overdue holders.
     fn free(&self, quarantine: u32) -> u32 {
         let overdue = self.holders.iter().filter(|h| h.overdue).count();
         let counted = self.holders.len() - overdue.min(quarantine as usize);
         self.max.saturating_sub(u32::try_from(counted).unwrap_or(u32::MAX))
     }
 
-    /// Whether this very claim (node and nonce) holds a slot.
+    /// Returns whether the claim with this node id and nonce holds a slot.
     #[must_use]
     pub fn held_by(&self, node: &str, nonce: &str) -> bool {
         self.holder(node).is_some_and(|h| h.nonce == nonce)
     }
 
-    /// The holder entry of `node`.
+    /// Returns the holder with this node id, if it has a slot.
     #[must_use]
     pub fn holder(&self, node: &str) -> Option<&Holder> {
         self.holders.iter().find(|h| h.node == node)
     }
 
-    /// The value with `claim` admitted. Idempotent: a claim that already holds (same node, same
-    /// nonce) leaves the value as it is, also when the group has been halted since. Of two that are made by
-    /// hand the reason tells whether they are one.
+    /// Returns the semaphore with a slot granted to `claim`, or the reason for refusing it. Up to
+    /// `quarantine` overdue holders do not count against `max`.
     ///
-    /// # Errors
-    /// [`Refusal`] when it may not be admitted.
+    /// Idempotent: a claim that already holds a slot (same node, same nonce) leaves the semaphore
+    /// unchanged, even if the group has been halted since. Two manual claims count as the same
+    /// claim only if their reasons match.
     pub fn admit(&self, claim: &Holder, quarantine: u32) -> Result<Self, Refusal> {
         if let Some(held) = self.holder(&claim.node) {
             let same = held.nonce == claim.nonce;
@@ -229,7 +232,7 @@ impl Slots {
         Ok(next)
     }
 
-    /// The value without `node`; the same value when it holds nothing.
+    /// Returns the semaphore with the slot of `node` released; unchanged if `node` holds none.
     #[must_use]
     pub fn without(&self, node: &str) -> Self {
         let mut next = self.clone();
@@ -237,10 +240,8 @@ impl Slots {
         next
     }
 
-    /// The value with another `max`. Present holders stay even when there are more of them.
-    ///
-    /// # Errors
-    /// When `max` is 0.
+    /// Returns the semaphore with a new number of slots, or an error if `max` is 0. Current holders
+    /// keep their slots even if they exceed the new limit.
     pub fn with_max(&self, max: u32) -> Result<Self, Refusal> {
         if max == 0 {
             return Err(Refusal::BadMax);
@@ -248,7 +249,7 @@ impl Slots {
         Ok(Self { max, ..self.clone() })
     }
 
-    /// The value with this very holder (node and nonce) marked as overdue.
+    /// Returns the semaphore with the holder that has this node id and nonce marked as overdue.
     #[must_use]
     pub(crate) fn with_overdue(&self, node: &str, nonce: &str) -> Self {
         let mut next = self.clone();
@@ -260,7 +261,7 @@ impl Slots {
 }
 
 impl Ticket {
-    /// The ticket that waits for `claim`.
+    /// Creates the queue ticket for `claim`.
     #[must_use]
     pub fn of(claim: &Holder) -> Self {
         Self {
@@ -273,8 +274,7 @@ impl Ticket {
     }
 }
 
-/// Holders for tests.
-/// Values for tests, also those of other crates.
+/// Test fixtures, also used by the tests of other crates.
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
 pub mod testing {
@@ -422,7 +422,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nobody_is_ever_admitted_beyond_max_or_into_a_halt(ops in ops()) {
+        fn no_node_is_admitted_beyond_max_or_during_a_halt(ops in ops()) {
             let mut slots = Slots::default();
             for op in ops {
                 let Ok(next) = apply(&slots, &op) else { continue };

@@ -1,105 +1,107 @@
-//! Whose turn is it? What one waiter knows of its groups, and what it does next.
+//! The queueing protocol of the lock: decides from a snapshot of a node's groups what the waiting
+//! node does next.
 //!
-//! A node may be in several groups. Its tickets are put in one transaction, so they share one create
-//! revision, and it is admitted to all of its groups in one transaction or to none. Order is by create
-//! revision, so the oldest waiter of all is the head of every queue it stands in: somebody can always
-//! go on, and nothing is ever held in part.
+//! A node may be in several groups. Its tickets are written in one transaction, so they share one
+//! create revision, and it acquires the slots of all its groups in one transaction or none of them.
+//! Queues are ordered by create revision, so the oldest waiter overall is at the head of all its
+//! queues. Therefore some node can always proceed, and no node holds only part of its slots.
 
 use std::collections::BTreeMap;
 
 use super::semaphore::{Holder, Refusal, Slots, SlotsView, Ticket, Views};
 
-/// A ticket as read.
+/// A queue ticket together with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place {
-    /// The ticket.
     pub ticket: Ticket,
-    /// Revision that put it into the queue: the order.
+    /// The revision that created the ticket. It determines the order of the queue.
     pub create: i64,
-    /// Revision of its last change.
+    /// The revision of the ticket's last modification.
     pub changed: i64,
-    /// The lease it hangs on; 0 for none.
+    /// Id of the etcd lease that the ticket is attached to; 0 for none.
     pub lease: i64,
 }
 
-/// One group as read.
+/// A waiting node's snapshot of one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GroupLook {
-    /// The semaphore.
     pub slots: Slots,
-    /// Revision of its last change; 0 when it has never been written.
+    /// The revision of the semaphore's last modification; 0 if it has never been written.
     pub revision: i64,
-    /// The group settles after an unlock.
+    /// The group is in its settle time after an unlock.
     pub settling: bool,
-    /// The time of a halt that ends by itself is not over yet, as far as has been heard: the
-    /// admission is guarded by the halt's own key as well.
+    /// A timed halt had not expired when the store last reported on it. This may be out of date, so
+    /// the transaction that acquires a slot also checks the halt's own key.
     pub halt_lasts: bool,
-    /// Revision of our admission; 0 when there is none.
+    /// The fencing token: the revision at which this node acquired its slot; 0 if there is none.
     pub token: i64,
-    /// Our ticket.
+    /// This node's ticket in the group's queue.
     pub own: Option<Place>,
-    /// The ticket just before ours.
+    /// The ticket directly ahead of this node's in the queue.
     pub ahead: Option<Place>,
 }
 
-/// One look at every group of a waiter.
+/// A waiting node's snapshot of all its lock groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Look {
-    /// The store's revision when it was read. Changes taken over later leave it as it is: those of
-    /// one revision may come one by one, each key's in order.
+    /// The store's revision when the snapshot was read. Watch events that are applied later do not
+    /// advance it, because the events of one revision may arrive one by one, ordered only per key.
     pub revision: i64,
-    /// By group.
     pub groups: BTreeMap<String, GroupLook>,
 }
 
-/// Something whose change may let a waiter go on.
+/// A key in the lock store that a waiting node watches, because a change to it may let the node
+/// proceed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Awaited {
-    /// The semaphore of a group.
+    /// The semaphore of the named group.
     Slots(String),
-    /// The settle time of a group.
+    /// The settle timer of the named group.
     Settle(String),
-    /// The time of a halt of a group.
+    /// The halt timer of the named group.
     Halt(String),
-    /// The ticket of a node in a group.
+    /// A queue ticket, identified by group name and node id.
     Ticket(String, String),
 }
 
-/// What a waiter does next.
+/// The next action of a node that waits for the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// We hold a slot of every group, since this revision.
+    /// The node holds a slot in every group; the value is the revision at which it acquired them.
     Held(i64),
-    /// Another machine has our node id.
+    /// Another machine uses this node's id.
     Refused(Refusal),
-    /// We hold slots of some groups only (an admin took one away, or the groups changed): give them
-    /// back before waiting, since who holds while it waits can block others for ever.
+    /// The node holds slots in only some of its groups, because an administrator removed one or the
+    /// groups changed. It must release them first: holding slots while waiting could block other
+    /// nodes forever.
     GiveBack,
-    /// Our tickets are not of one transaction: take them out and queue again.
+    /// The node's tickets were not created in one transaction, so it must remove them and queue
+    /// again.
     Requeue,
-    /// We have no ticket.
+    /// The node has no ticket and must join the queues.
     Join,
-    /// Our tickets hang on a lease of an earlier run of ours.
+    /// The node's tickets are attached to the lease of an earlier run, and must move to the current
+    /// lease.
     Adopt,
-    /// It is our turn in every group, and these are the values with us in them.
+    /// It is the node's turn in every group. Holds the semaphores to write, with the node added as
+    /// a holder.
     Try(BTreeMap<String, Slots>),
-    /// Wait until one of these changes.
+    /// The node must wait until one of these keys changes.
     Wait(Vec<Awaited>),
 }
 
-/// Who waits, and by which rules.
+/// The claim, lease and admission settings of a node that waits for the lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting<'a> {
-    /// The claim.
     pub claim: &'a Holder,
-    /// The lease our tickets should hang on, if there is one yet.
+    /// The etcd lease that the node's tickets should be attached to, if it has one yet.
     pub lease: Option<i64>,
-    /// See [`Slots::admit`].
+    /// How many overdue holders do not count against the slot limit; see [`GroupSemaphore::admit`].
     pub quarantine: u32,
 }
 
 impl GroupLook {
-    /// The semaphore as it counts now.
+    /// Returns the group's semaphore without expired halts.
     #[must_use]
     pub fn effective(&self) -> Slots {
         self.slots.effective(self.halt_lasts)
@@ -107,7 +109,7 @@ impl GroupLook {
 }
 
 impl Look {
-    /// What this waiter does next.
+    /// Decides what the waiting node does next.
     #[must_use]
     pub fn step(&self, waiting: Waiting<'_>) -> Step {
         let claim = waiting.claim;
@@ -134,7 +136,8 @@ impl Look {
         self.turn(waiting)
     }
 
-    /// With tickets in every queue: try, or wait for whoever is before us.
+    /// Decides, for a node with a ticket in every queue, whether to try to acquire the slots or to
+    /// wait.
     fn turn(&self, waiting: Waiting<'_>) -> Step {
         let before_us = |(name, group): (&String, &GroupLook)| {
             Some(Awaited::Ticket(name.clone(), group.ahead.as_ref()?.ticket.node.clone()))
@@ -152,7 +155,8 @@ impl Look {
                 }
                 Ok(_) | Err(_) => {
                     blocked.extend([Awaited::Slots(name.clone()), Awaited::Settle(name.clone())]);
-                    // One that begins later is written into the semaphore, too.
+                    // A halt that begins later also changes the semaphore, which is already
+                    // watched.
                     blocked.extend(group.halt_lasts.then(|| Awaited::Halt(name.clone())));
                 }
             }
@@ -160,8 +164,8 @@ impl Look {
         if blocked.is_empty() { Step::Try(next) } else { Step::Wait(blocked) }
     }
 
-    /// What a waiter can tell of its groups: a queue is only the ticket before its own, if any, and
-    /// its own, since whoever waits looks no further.
+    /// Returns the groups as the waiting node sees them. Each queue contains only the node's own
+    /// ticket and the one directly ahead, because a waiter reads no others.
     #[must_use]
     pub fn views(&self) -> Views {
         let view = |group: &GroupLook| {
@@ -177,7 +181,7 @@ impl Look {
 }
 
 impl GroupLook {
-    /// Another machine holds a slot, or waits for one, under our node id.
+    /// Returns a refusal if another machine holds or waits for a slot under this node's id.
     fn duplicate(&self, claim: &Holder) -> Option<Refusal> {
         if let Err(refusal @ Refusal::DuplicateNode { .. }) = self.slots.admit(claim, 0) {
             return Some(refusal);
@@ -252,7 +256,7 @@ mod tests {
         let timed = head(Slots::default().halted(halt(Some(Timestamp::UNIX_EPOCH))));
         let lasting = GroupLook { halt_lasts: true, ..timed.clone() };
         let Step::Wait(on) = step([("g", lasting)]) else { panic!("does not wait") };
-        assert!(on.contains(&Awaited::Halt("g".into())), "its end changes no semaphore");
+        assert!(on.contains(&Awaited::Halt("g".into())), "expiry does not change the semaphore, so the halt must be watched");
         let Step::Try(next) = step([("g", timed)]) else { panic!("does not try") };
         assert_eq!(next["g"].halt, None);
     }
@@ -278,7 +282,7 @@ mod tests {
         let held = head(Slots::default().admit(&claim("me"), 0).unwrap());
         let gone = GroupLook { token: 8, own: None, settling: true, ..held.clone() };
         assert_eq!(step([("g", gone)]), Step::Held(8));
-        assert_eq!(step([("g", held)]), Step::Held(9), "without its key: the value's revision");
+        assert_eq!(step([("g", held)]), Step::Held(9), "without a token, the semaphore's revision is used");
     }
 
     #[test]

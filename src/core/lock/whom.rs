@@ -1,6 +1,6 @@
-//! Which node a person means: by its id, the beginning of it, its name, or its machine id.
+//! Resolves a node that a user names by node id, id prefix, host name or machine id.
 
-/// A node that can be meant.
+/// A node that a user's query can match.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Known {
     /// Node id.
@@ -9,22 +9,19 @@ pub struct Known {
     pub name: String,
 }
 
-/// A word that fits several nodes.
+/// The error for a query that matches several nodes.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{word} may be {}: give the id", list(nodes.iter()))]
+#[error("{word} matches several nodes: {}; use the node id", list(nodes.iter()))]
 pub struct Ambiguous {
     word: String,
     nodes: Vec<Known>,
 }
 
-/// Letters of an id that are taken for its beginning.
+/// Minimum length of a query that is matched as a node id prefix.
 const SHORTEST: usize = 4;
 
-/// The id of the node that `word` means. `of_machine`: the node id that follows from a machine id.
-/// `None` when nobody is called so.
-///
-/// # Errors
-/// When several are.
+/// Returns the id of the node that `query` names, `None` if no node matches, or an error if several
+/// do. `id_from_machine_id` is the node id that results if `query` is read as a machine id.
 pub fn id(
     word: &str,
     of_machine: Option<String>,
@@ -55,7 +52,7 @@ pub fn id(
     one(begun)
 }
 
-/// Names with their ids.
+/// Formats nodes as a comma-separated list of `name (id)`.
 pub fn list<'a>(nodes: impl Iterator<Item = &'a Known>) -> String {
     nodes.map(|node| format!("{} ({})", node.name, node.id)).collect::<Vec<_>>().join(", ")
 }
@@ -74,7 +71,7 @@ mod tests {
         }
         assert_eq!(means("web-3"), Ok(None));
         assert_eq!(means("ce5"), Ok(None), "too short for an id");
-        let both = "web-2 may be web-2 (0011223344), web-2 (ce5aaaaaaa): give the id";
+        let both = "web-2 matches several nodes: web-2 (0011223344), web-2 (ce5aaaaaaa); use the node id";
         assert_eq!(means("web-2").unwrap_err().to_string(), both);
         let machine = id("some-machine-id", Some("0011223344".to_owned()), &known);
         assert_eq!(machine, Ok(Some("0011223344".to_owned())));

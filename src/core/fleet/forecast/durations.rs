@@ -1,4 +1,4 @@
-//! How long each machine will hold its slot.
+//! Estimates, for the forecast, how long each machine will hold its lock slot.
 
 use std::collections::BTreeMap;
 
@@ -6,23 +6,23 @@ use serde::Serialize;
 
 use crate::fleet::{overview::Fleet, timeline::median};
 
-/// Seconds, where no machine of the group has finished a cycle yet.
+/// The assumed cycle duration if no machine of the group has finished a cycle yet.
 const GUESS: u32 = 600;
 
-/// What a duration rests on.
+/// The source of a cycle duration estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Basis {
-    /// The machine's own last cycles.
+    /// The estimate comes from the machine's own recent cycles.
     Own,
-    /// The other machines of its group.
+    /// The estimate comes from the other machines of the same group.
     Group,
-    /// Nothing.
+    /// No data is available, so a default duration is assumed.
     Guess,
 }
 
 impl Basis {
-    /// In words.
+    /// Returns the phrase that is displayed next to an estimated duration.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -33,7 +33,7 @@ impl Basis {
     }
 }
 
-/// The durations in a fleet, in seconds.
+/// Estimated cycle durations and settle times for a fleet, in seconds.
 pub(super) struct Durations<'a> {
     fleet: &'a Fleet,
     /// The median duration and the longest settle time of each group.
@@ -62,7 +62,7 @@ impl<'a> Durations<'a> {
         known.unwrap_or((GUESS, Basis::Guess))
     }
 
-    /// How long `group` settles after `node`.
+    /// Returns the settle time of `group` after `node` has released its slot, in seconds.
     pub(super) fn settle(&self, node: &str, group: &str) -> u32 {
         let own = self.fleet.machines.get(node).and_then(|machine| machine.report());
         own.map_or_else(|| self.group_settle(group), |report| report.pace.settle)

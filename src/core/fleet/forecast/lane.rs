@@ -1,22 +1,24 @@
-//! One group's lock, played forward. Times are Unix seconds.
+//! Simulates one group's lock for the forecast. Times are Unix seconds.
 
 use crate::lock::semaphore::SlotsView;
 
-/// A time that only a person can bring about.
+/// The time of an event that will not happen unless an administrator intervenes.
 pub(super) const NEVER: i64 = i64::MAX;
 
-/// The slots of a group.
+/// The simulated lock slots of one group.
 #[derive(Debug)]
 pub(super) struct Lane {
     slots: usize,
-    /// Nobody is admitted earlier: the end of a halt, or the turn of whoever is ahead in the queue.
+    /// No machine is admitted before this time: the end of a halt, or the admission of the machine
+    /// ahead in the queue.
     not_before: i64,
-    /// When each slot is given back, and when the group has settled after that; sorted.
+    /// For each occupied slot, when it is released and when the following settle time ends; sorted
+    /// by release time.
     taken: Vec<(i64, i64)>,
 }
 
 impl Lane {
-    /// The group without its holders.
+    /// Creates the simulation of a group, without the group's current holders.
     pub(super) fn new(view: &SlotsView) -> Self {
         let halt = view.slots.halt.as_ref();
         let not_before =
@@ -24,7 +26,7 @@ impl Lane {
         Self { slots: (view.slots.max as usize).max(1), not_before, taken: Vec::new() }
     }
 
-    /// The first moment from `ready` on at which the next machine is admitted.
+    /// Returns the earliest time from `ready` on at which the group admits the next machine.
     pub(super) fn admits(&self, ready: i64) -> i64 {
         let free = self.taken.len().checked_sub(self.slots).map_or(0, |index| self.taken[index].0);
         let mut at = ready.max(self.not_before).max(free);
@@ -37,7 +39,7 @@ impl Lane {
         at
     }
 
-    /// A machine holds a slot from `from` to `back`.
+    /// Occupies a slot from `from` until `back`, followed by `settle` seconds of settle time.
     pub(super) fn take(&mut self, from: i64, back: i64, settle: u32) {
         self.not_before = self.not_before.max(from);
         self.taken.retain(|(_, settled)| *settled > from);

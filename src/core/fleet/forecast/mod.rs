@@ -1,4 +1,5 @@
-//! Which machines will be out of service when: the lock's rules, played forward on what machines have published.
+//! Forecasts when each machine will be out of service, by simulating the lock's rules on the
+//! records that the machines have published.
 
 mod durations;
 mod lane;
@@ -21,64 +22,64 @@ use self::{
 use super::overview::Fleet;
 use crate::text;
 
-/// What every forecast says about itself.
-pub(crate) const RESTS_ON: &str = "This forecast rests on what is staged now, each machine's windows, freezes and spread, \
-    the groups' slots, queues and settle times, and how long earlier updates took. New updates, blockers and \
-    failures will change it. Machines that become ready at the same moment may swap places.";
+/// The note on assumptions that accompanies every forecast.
+pub(crate) const RESTS_ON: &str = "This forecast is based on what is staged now, each machine's windows, freezes and spread, the groups' slots, \
+    queues and settle times, and how long earlier updates took. New updates, blockers and failures will change it. \
+    Machines that become ready at the same moment may swap places.";
 
-/// A forecast; what `rebootctl forecast --json` prints.
+/// A forecast of the fleet's outages; the output of `rebootctl forecast --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Forecast {
-    /// When it was made.
+    /// When the forecast was made.
     pub at: Timestamp,
-    /// How far `outages` reaches.
+    /// The end of the period that `outages` covers.
     pub until: Timestamp,
-    /// In the order in which they begin; those under way come first.
+    /// The expected outages in order of their start; those in progress come first.
     pub outages: Vec<Outage>,
-    /// How many more begin after `until`.
+    /// Number of further outages that begin after `until`.
     pub later: usize,
-    /// When the last of all these is back.
+    /// When the last machine is expected back in service, including the outages after `until`.
     pub done: Option<Timestamp>,
-    /// The machines for which no time can be given.
+    /// The machines whose outage cannot be predicted.
     pub unknown: Vec<Unknown>,
-    /// [`RESTS_ON`].
+    /// The note on the forecast's assumptions; always [`FORECAST_ASSUMPTIONS`].
     pub rests_on: &'static str,
 }
 
-/// One machine's time out of service.
+/// A period in which one machine is expected to be out of service.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outage {
     /// Node id.
     pub node: String,
     /// Host name.
     pub name: String,
-    /// The groups of which it takes a slot.
+    /// The groups in which the machine takes a lock slot.
     pub groups: Vec<String>,
-    /// The packages, or the reason for the reboot.
-    pub what: String,
-    /// When it takes its slot.
+    /// The names of the packages to update, or the reason for the reboot.
+    #[serde(rename = "what")] pub what: String,
+    /// When the machine takes its lock slot.
     pub from: Timestamp,
-    /// When it gives the slot back.
+    /// When the machine releases its lock slot.
     pub to: Timestamp,
-    /// It holds the slot already.
+    /// The outage is in progress: the machine already holds its lock slot.
     pub begun: bool,
-    /// What the duration rests on.
+    /// The source of the duration estimate.
     pub basis: Basis,
 }
 
-/// A machine for which no time can be given.
+/// A machine whose outage cannot be predicted.
 #[derive(Clone, Debug, Serialize)]
 pub struct Unknown {
     /// Node id.
     pub node: String,
     /// Host name.
     pub name: String,
-    /// Why not.
+    /// Why the machine's outage cannot be predicted.
     pub why: String,
 }
 
 impl Outage {
-    /// `7 min (as before)`.
+    /// Formats the outage's duration and the source of the estimate, such as `7 min (as before)`.
     #[must_use]
     pub fn length(&self) -> String {
         format!("{} ({})", text::elapsed(self.from, self.to), self.basis.words())
@@ -86,7 +87,7 @@ impl Outage {
 }
 
 impl Forecast {
-    /// The whole in a sentence or two.
+    /// Summarizes the forecast in one or two sentences.
     #[must_use]
     pub fn summary(&self) -> String {
         let first = match self.outages.len() {
@@ -105,7 +106,8 @@ impl Forecast {
         format!("{first} should be out of service before {}{later}.{done}", self.until)
     }
 
-    /// A sentence for each reason why no time can be given.
+    /// Returns one sentence for each reason why outages cannot be predicted, naming the affected
+    /// machines.
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
         let mut reasons = BTreeMap::<&str, Vec<&str>>::new();
@@ -113,13 +115,14 @@ impl Forecast {
             reasons.entry(&unknown.why).or_default().push(&unknown.name);
         }
         let sentence = |(why, names)| {
-            format!("Cannot tell for {}: {}", text::some(names, 5), text::line(why, 400))
+            format!("No forecast for {}: {}", text::some(names, 5), text::line(why, 400))
         };
         reasons.into_iter().map(sentence).collect()
     }
 }
 
-/// The forecast for the fleet, or for the machines of one group, from `now` to `until`.
+/// Computes the forecast from `now` to `until`, for the whole fleet or for the machines of one
+/// group.
 #[must_use]
 pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Timestamp) -> Forecast {
     let mut play = Play {
@@ -143,6 +146,7 @@ pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Times
     play.found
 }
 
+/// The state of the simulation that produces a forecast.
 struct Play<'a> {
     fleet: &'a Fleet,
     group: Option<&'a str>,
@@ -152,7 +156,7 @@ struct Play<'a> {
 }
 
 impl<'a> Play<'a> {
-    /// What is under way.
+    /// Simulates the machines that already hold a lock slot, and the groups that are settling.
     fn holders(&mut self, now: i64) {
         for (group, _) in self.fleet.groups.iter().filter(|(_, view)| view.settling) {
             self.lanes.entry(group).or_default().take(now, now, self.durations.group_settle(group));
@@ -165,7 +169,7 @@ impl<'a> Play<'a> {
                 Waiter { node, name: &holder.name, what, groups, openings: &[], obstacle: None };
             let stuck = [
                 (holder.overdue, "it is overdue"),
-                (holder.by_hand(), "an admin has taken its slot"),
+                (holder.by_hand(), "an administrator has locked it"),
                 (
                     machine.is_some_and(|machine| machine.record.phase == "failed"),
                     "its update has failed",
@@ -180,7 +184,8 @@ impl<'a> Play<'a> {
         }
     }
 
-    /// First come, first served. A machine whose window closes while it waits queues again in its next one.
+    /// Simulates the waiting machines in first-come, first-served order. A machine whose window
+    /// closes while it waits queues again in its next window.
     fn queue(&mut self, waiters: &[Waiter<'a>], now: i64) {
         let mut ready: BinaryHeap<_> =
             (0..waiters.len()).map(|index| Reverse((now, index))).collect();
@@ -201,7 +206,8 @@ impl<'a> Play<'a> {
             match self.turn(waiter, at) {
                 NEVER => {
                     self.cannot_tell(waiter, &self.standstill(waiter));
-                    // It stays at the head of all its queues.
+                    // The machine stays at the head of all its queues, and blocks the machines
+                    // behind it.
                     self.take(waiter, NEVER, NEVER);
                 }
                 turn if turn > last => ready.push(Reverse((
@@ -213,7 +219,7 @@ impl<'a> Play<'a> {
         }
     }
 
-    /// The first moment at which all its groups admit it.
+    /// Returns the earliest time from `at` on at which all of the waiter's groups admit it.
     fn turn(&self, waiter: &Waiter<'_>, mut at: i64) -> i64 {
         loop {
             let lanes = waiter.groups.iter().filter_map(|group| self.lanes.get(group));
@@ -231,7 +237,7 @@ impl<'a> Play<'a> {
         };
         match waiter.groups.iter().find(|group| halted(group)) {
             Some(group) => format!("group {group} is halted"),
-            None => "a machine that needs a person is ahead in line".to_owned(),
+            None => "a machine that needs an administrator is ahead in the queue".to_owned(),
         }
     }
 

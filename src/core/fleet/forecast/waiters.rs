@@ -1,4 +1,4 @@
-//! Who will ask for a slot, and in which order.
+//! Determines, for the forecast, which machines will request a lock slot and in which order.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,26 @@ use crate::{
     lock::semaphore::{MEMBERS_GROUP, MOST_GROUPS},
 };
 
-/// A machine that has something to do.
+/// A machine with pending work, as the forecast sees it.
 pub(super) struct Waiter<'a> {
     pub node: &'a str,
     pub name: &'a str,
     pub what: &'a str,
     pub groups: Vec<&'a str>,
     pub openings: &'a [(i64, i64)],
-    /// Why no time can be given for it.
+    /// Why the machine's outage cannot be predicted, if it cannot.
     pub obstacle: Option<String>,
 }
 
 impl Waiter<'_> {
-    /// The first of its openings that is not over at `at`.
+    /// Returns the machine's first window opening that has not ended at `at`.
     pub(super) fn opening(&self, at: i64) -> Option<(i64, i64)> {
         self.openings.iter().copied().find(|(first, last)| at.max(*first) <= *last)
     }
 }
 
-/// Those in a queue, in its order, and then the others by name. Holders are left out.
+/// Returns the machines with pending work: queued ones in queue order, then the others by name.
+/// Lock holders are left out.
 pub(super) fn waiters(fleet: &Fleet) -> Vec<Waiter<'_>> {
     let mut all = BTreeMap::new();
     for (group, view) in &fleet.groups {
@@ -74,7 +75,8 @@ pub(super) fn waiters(fleet: &Fleet) -> Vec<Waiter<'_>> {
     all
 }
 
-/// One order for all queues: each machine comes after those that are ahead of it in any of them.
+/// Merges all queues into one order, in which each machine comes after every machine that is ahead
+/// of it in any queue.
 fn places(fleet: &Fleet) -> BTreeMap<&str, usize> {
     let mut places = BTreeMap::new();
     for _ in 0..MOST_GROUPS * MOST_GROUPS {

@@ -1,4 +1,5 @@
-//! The digest: what was updated, what waits and why, and what comes next.
+//! The daily or weekly digest notification: which machines were updated, which are waiting and why,
+//! and the forecast.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +15,19 @@ use crate::{
     text,
 };
 
-/// When digests are sent.
+/// The schedule on which digest notifications are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rhythm {
-    /// On Mondays rather than every day.
+    /// Send the digest on Mondays rather than every day.
     pub weekly: bool,
-    /// At this local time.
+    /// The local time of day at which the digest is sent.
     pub at: Time,
-    /// Also when there is nothing to report.
+    /// Send the digest even if there is nothing to report.
     pub always: bool,
 }
 
 impl Rhythm {
-    /// Whether a digest has become due since the `last` one.
+    /// Returns whether a digest has become due since the last one was sent at `last`.
     #[must_use]
     pub fn is_due(self, last: Timestamp, now: Timestamp, zone: &TimeZone) -> bool {
         let period = |at: Timestamp| {
@@ -40,16 +41,16 @@ impl Rhythm {
     }
 }
 
-/// What happens to a digest with nothing to report.
+/// Whether to send a digest that has nothing to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfEmpty {
-    /// There is no message.
     Skip,
-    /// The message says so.
+    /// Send a digest that says that there is nothing to report.
     Send,
 }
 
-/// The digest of the time `since`.
+/// Builds the digest for the period from `since` to `now`. Returns `None` for an empty digest that
+/// should be skipped.
 #[must_use]
 pub fn digest(
     fleet: &Fleet,

@@ -1,11 +1,12 @@
-//! A message as a mail for `sendmail -t`.
+//! Formats a notification as a mail for `sendmail -t`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 use super::message::Message;
 use crate::text;
 
-/// Whether `text` may stand in a `To` or `From` header: `root`, `ops@example.com`, `Ops <ops@example.com>`.
+/// Returns whether `text` is safe to use in a `To` or `From` header, such as `root`,
+/// `ops@example.com` or `Ops <ops@example.com>`.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b" @.+-_=%'<>()\"".contains(&byte);
@@ -15,7 +16,7 @@ pub fn is_address(text: &str) -> bool {
         && !text.starts_with('-')
 }
 
-/// The mail. Without `from`, sendmail names the sender.
+/// Formats `message` as a mail with headers. If `from` is `None`, sendmail fills in the sender.
 #[must_use]
 pub fn mail(message: &Message, to: &[String], from: Option<&str>) -> String {
     let from = from.map(|from| format!("From: {from}\n")).unwrap_or_default();
@@ -28,7 +29,7 @@ pub fn mail(message: &Message, to: &[String], from: Option<&str>) -> String {
     )
 }
 
-/// Text that is not ASCII, or looks encoded, becomes encoded words (RFC 2047).
+/// Encodes a header value as RFC 2047 encoded words if it is not ASCII or already looks encoded.
 fn header(text: &str) -> String {
     if text.is_ascii() && !text.contains("=?") {
         return text.to_owned();

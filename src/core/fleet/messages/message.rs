@@ -1,28 +1,30 @@
-//! One message, whichever way it goes.
+//! A notification, independent of the transport (mail or webhook) that delivers it.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::text;
 
-/// A message has at most this many lines.
+/// Maximum number of lines in a notification's body.
 const LINES: usize = 50;
 
-/// A message, in plain text.
+/// A plain-text notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// `not-back`, `halted`, `back`, `unchecked`, `digest`, `backlog` or `test`.
+    /// The event type: `not-back`, `script-stalled`, `halted`, `back`, `unchecked`, `digest`,
+    /// `backlog` or `test`.
     pub event: String,
-    /// When it was written.
+    /// When the notification was created.
     pub at: Timestamp,
-    /// One line that says it all.
+    /// A one-line summary of the notification.
     pub subject: String,
-    /// The particulars.
+    /// The lines of the notification's body.
     pub lines: Vec<String>,
 }
 
 impl Message {
-    /// A message of limited size, in which no text can begin a line of its own.
+    /// Creates a notification of limited size. Line breaks are removed from the subject and from
+    /// each line, so that untrusted text cannot start a line of its own.
     pub fn new(
         event: &str,
         at: Timestamp,
@@ -38,7 +40,7 @@ impl Message {
         Self { event: event.to_owned(), at, subject: text::line(subject, 200), lines }
     }
 
-    /// What `rebootctl notify --test` sends.
+    /// Creates the test notification that `rebootctl notify --test` sends.
     #[must_use]
     pub fn test(host: &str, at: Timestamp) -> Self {
         Self::new(
@@ -49,7 +51,7 @@ impl Message {
         )
     }
 
-    /// `critical`, `warning` or `info`.
+    /// Returns the notification's severity: `critical`, `warning` or `info`.
     #[must_use]
     pub fn severity(&self) -> &'static str {
         match self.event.as_str() {
@@ -59,7 +61,8 @@ impl Message {
         }
     }
 
-    /// The same in every attempt, so that a receiver can drop a duplicate.
+    /// Returns an id that stays the same across delivery attempts, so that a receiver can drop
+    /// duplicates.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{}-{}", self.event, self.at.as_millisecond())

@@ -1,4 +1,5 @@
-//! Messages to people: what is worth one, what it says, and how it looks as mail or in a chat.
+//! Notifications for administrators: which events cause one, its text, and its format as a mail or
+//! webhook. The `lockkeeper-notify` crate delivers them.
 
 pub mod digest;
 pub mod mail;

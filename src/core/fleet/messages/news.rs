@@ -1,4 +1,5 @@
-//! What cannot wait for the digest. Each thing is reported once, and all of a kind in one message.
+//! Urgent notifications that cannot wait for the digest. Each problem is reported once, and
+//! problems of the same kind share one notification.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,13 +20,13 @@ use crate::{
     text,
 };
 
-/// What has been reported and is not over.
+/// The problems that have already been notified and are still unresolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Reported {
-    /// Host names by node id.
+    /// Host names of the machines that were reported as overdue, by node id.
     pub(super) missing: BTreeMap<String, String>,
-    /// The start of each group's halt.
+    /// The start time of each group's reported halt.
     halts: BTreeMap<String, Timestamp>,
     unchecked: BTreeSet<String>,
     /// Node ids of machines with a stalled maintainer script.
@@ -33,7 +34,7 @@ pub(crate) struct Reported {
 }
 
 impl Reported {
-    /// The messages that are due, which count as reported from now on.
+    /// Returns the notifications that are due, and marks their problems as reported.
     pub fn news(
         &mut self,
         fleet: &Fleet,
@@ -75,7 +76,9 @@ impl Reported {
             .collect()
     }
 
-    /// Takes off the list those that are back. A slot that an admin has freed does not bring a machine back.
+    /// Removes the overdue machines that are back in service from `missing`, and returns a
+    /// notification about them. A machine does not count as back just because an administrator has
+    /// released its slot.
     fn back(&mut self, fleet: &Fleet, now: Timestamp) -> Option<Message> {
         let (holders, mut names, mut lines) = (fleet.holders(), Vec::new(), Vec::new());
         let mut title = "Back";
@@ -86,7 +89,7 @@ impl Reported {
                 Some(machine) => format!("in service again; {}", machine.sentence()),
                 None => {
                     title = "No longer overdue";
-                    "its slot is free again; it publishes nothing else".to_owned()
+                    "its slot is free again; it publishes no status".to_owned()
                 }
             };
             lines.push(format!("{name}: {said}"));
@@ -108,7 +111,8 @@ fn message(event: &str, troubles: &[&Trouble<'_>], now: Timestamp) -> Option<Mes
     Some(Message::new(event, now, &subject, lines))
 }
 
-/// Why a dead man's switch should go off now; empty if it should not. An admin's own halt is no reason.
+/// Returns the problems that should trigger the dead man's switch, one per line; empty if there are
+/// none. A halt by an administrator does not count.
 #[must_use]
 pub fn alarm(fleet: &Fleet, now: Timestamp, unchecked_after: Option<Duration>) -> String {
     let halt = |group: &str| fleet.groups.get(group)?.slots.halt.as_ref();

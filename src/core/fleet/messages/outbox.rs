@@ -1,4 +1,5 @@
-//! What the sender keeps across restarts, and hands on to the next sender.
+//! The persistent state of the notification sender. It survives restarts, and passes to the next
+//! sender after a new election.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,25 +16,26 @@ use super::{
 };
 use crate::fleet::overview::Fleet;
 
-/// Newest schema of [`Outbox`] known here.
+/// The newest schema version of [`Outbox`] that this build supports.
 pub const SCHEMA: u32 = 1;
-/// Beyond this many waiting messages, the oldest are merged into a list of their subjects.
+/// If more notifications than this are queued, the oldest are merged into one list of their
+/// subjects.
 const WAITING: usize = 10;
 
-/// A way to reach people.
+/// A transport through which notifications reach administrators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Way {
     /// An HTTP request with a JSON body.
     Webhook,
-    /// The machine's `sendmail`.
+    /// Mail through the machine's `sendmail`.
     Mail,
-    /// A dead man's switch. It gets the present state, not messages.
+    /// A dead man's switch, which receives the fleet's current health rather than notifications.
     Ping,
 }
 
 impl Way {
-    /// Its name.
+    /// Returns the transport's name, as it is serialized and displayed.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -44,12 +46,11 @@ impl Way {
     }
 }
 
-/// The result of a test on one way.
+/// The result of sending a test notification through one transport.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Tested {
-    /// The way.
-    pub way: Way,
-    /// Why it failed, if it did.
+    #[serde(rename = "way")] pub way: Way,
+    /// The delivery error, if the test failed.
     pub error: Option<String>,
 }
 
@@ -62,16 +63,16 @@ impl std::fmt::Display for Tested {
     }
 }
 
-/// Which messages are wanted.
+/// The settings that select which optional notifications are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wishes {
-    /// A machine without a successful check for this long is reported.
+    /// A machine is reported once it has had no successful update check for this long.
     pub unchecked_after: Option<Duration>,
     /// When digests are sent, if at all.
     pub digest: Option<Rhythm>,
 }
 
-/// What has been reported, and what is still to be delivered.
+/// The problems that have been reported, and the notifications that still await delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outbox {
@@ -79,12 +80,12 @@ pub struct Outbox {
     reported: Reported,
     last_digest: Option<Timestamp>,
     waiting: BTreeMap<Way, VecDeque<Message>>,
-    /// Since when each way fails, and why.
+    /// For each failing transport, the time of its first failure and its latest error.
     failures: BTreeMap<Way, (Timestamp, String)>,
 }
 
 impl Outbox {
-    /// Queues for each of `ways` what is due.
+    /// Queues the notifications that are due on each of `transports`.
     pub fn fill(
         &mut self,
         fleet: &Fleet,
@@ -97,7 +98,7 @@ impl Outbox {
         self.waiting.retain(|way, _| ways.contains(way));
         self.failures.retain(|way, _| ways.contains(way));
         let mut due = self.reported.news(fleet, now, wishes.unchecked_after);
-        // A clock that was far ahead must not put digests off.
+        // A timestamp from a clock that was far ahead must not delay future digests.
         let last = *self.last_digest.insert(self.last_digest.map_or(now, |last| last.min(now)));
         if let Some(rhythm) = wishes.digest.filter(|rhythm| rhythm.is_due(last, now, zone)) {
             let if_empty = if rhythm.always { IfEmpty::Send } else { IfEmpty::Skip };
@@ -123,35 +124,35 @@ impl Outbox {
         }
     }
 
-    /// Whether `node` was reported as not back, and not yet as back.
+    /// Returns whether `node` was reported as overdue and has not been reported as back since.
     #[must_use]
     pub fn misses(&self, node: &str) -> bool {
         self.reported.missing.contains_key(node)
     }
 
-    /// The oldest message that waits for `way`.
+    /// Returns the oldest notification that is queued for `transport`.
     #[must_use]
     pub fn next(&self, way: Way) -> Option<&Message> {
         self.waiting.get(&way)?.front()
     }
 
-    /// That message has arrived.
+    /// Removes the oldest queued notification of `transport`, and clears the transport's failure.
     pub fn delivered(&mut self, way: Way) {
         self.waiting.get_mut(&way).and_then(VecDeque::pop_front);
         self.failures.remove(&way);
     }
 
-    /// It has not, and stays first in line.
+    /// Records a failed delivery. The notification stays at the head of its queue.
     pub fn failed(&mut self, way: Way, why: String, now: Timestamp) {
         self.failures.entry(way).or_insert((now, String::new())).1 = why;
     }
 
-    /// A sentence for each way that fails.
+    /// Returns a description of each failing transport.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let each = self.failures.iter();
         each.map(|(way, (since, why))| {
-            format!("the {} has failed since {since}: {why}", way.word())
+            format!("delivery by {} has been failing since {since}: {why}", way.word())
         })
         .collect()
     }

@@ -1,58 +1,55 @@
-//! A message as the JSON body of a webhook.
+//! Renders a notification as the JSON body of a webhook request.
 //!
-//! A template is a JSON document with `{{names}}` in its strings. They are filled in after parsing, so no text
-//! can change the document's structure.
+//! A template is a JSON document with `{{name}}` placeholders in its strings. They are substituted
+//! after parsing, so no text can change the document's structure.
 
 use serde_json::Value;
 
 use super::message::Message;
 use crate::text::cut;
 
-/// For programs.
+/// The generic webhook template, for programs that process notifications.
 pub const JSON: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",
     "at": "{{at}}", "subject": "{{subject}}", "body": "{{body}}", "text": "{{chat}}"}"#;
-/// Slack's incoming webhooks.
+/// The template for Slack's incoming webhooks.
 pub const SLACK: &str = r#"{"text": "{{slack}}", "mrkdwn": false, "unfurl_links": false}"#;
-/// Mattermost's incoming webhooks.
+/// The template for Mattermost's incoming webhooks.
 pub const MATTERMOST: &str = r#"{"text": "{{chat}}"}"#;
-/// Discord's webhooks.
+/// The template for Discord's webhooks.
 pub const DISCORD: &str = r#"{"content": "{{chat}}", "allowed_mentions": {"parse": []}}"#;
-/// Workflows in Teams. A `TextRun`, unlike a `TextBlock`, is not read as Markdown.
+/// The template for Microsoft Teams workflows. A `TextRun`, unlike a `TextBlock`, is not parsed as
+/// Markdown.
 pub const TEAMS: &str = r#"{"type": "message", "attachments": [{
     "contentType": "application/vnd.microsoft.card.adaptive",
     "content": {"type": "AdaptiveCard", "version": "1.2", "body": [
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "weight": "Bolder", "text": "{{subject}}"}]},
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": "{{body}}"}]}]}}]}"#;
-/// ntfy, at the root of its server.
+/// The template for ntfy, which must be posted to the server's root URL.
 pub const NTFY: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}", "tags": ["{{severity}}"]}"#;
 
-/// Bytes of text: ntfy takes 4096, Discord 2000 characters.
+/// Size limits for the text of a webhook: ntfy accepts 4096 bytes, Discord 2000 characters.
 const BODY: usize = 3500;
 const CHAT: usize = 1900;
 
-/// A mistake in a webhook's template.
+/// An error in a webhook template.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateError {
-    /// It cannot be parsed.
     #[error("the template is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
-    /// A placeholder has no end.
+    /// A `{{` placeholder has no closing `}}`.
     #[error("the template has {{{{ without }}}}")]
     Unclosed,
-    /// A placeholder does not exist.
-    #[error("the template names {name:?}; use one of: {}", known.join(", "))]
+    /// The template uses a placeholder name that does not exist.
+    #[error("the template has the unknown placeholder {name:?}; use one of: {}", known.join(", "))]
     UnknownName {
-        /// The placeholder.
         name: String,
-        /// Those that exist.
+        /// The valid placeholder names.
         known: Vec<&'static str>,
     },
 }
 
-/// The body for `message`. `topic` is the last part of the webhook's URL.
-///
-/// # Errors
-/// When the template is not JSON, or has an unknown name.
+/// Renders the webhook body for `message`. `topic` is the last path segment of the webhook's URL.
+/// Fails if the template is not JSON or has an invalid placeholder.
 pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, TemplateError> {
     let mut document: Value = serde_json::from_str(template)?;
     let body = cut(&message.lines.join("\n"), BODY);
