@@ -1,4 +1,4 @@
-//! What the hub answers, and how that looks in HTTP.
+//! The responses of the hub's FleetLock API, and their encoding as HTTP.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use lockkeeper_lock::{
     fleetlock::wire::{DUPLICATE, GroupAnswer, HUB_HEADER, Problem, TOKEN_HEADER},
 };
 
-/// An answer.
+/// A response of the hub's FleetLock API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// A slot is held; its fencing token.
+    /// The client holds a lock slot; the value is its fencing token.
     Granted(Token),
-    /// Done, or nothing was to be done.
+    /// The request succeeded, or there was nothing to do.
     Ok,
-    /// A group, as it is now.
+    /// The current state of a lock group.
     Group(Box<GroupAnswer>),
-    /// Another document.
+    /// Any other JSON document, already serialized.
     Json(Bytes),
-    /// Not done.
+    /// The request was rejected or failed.
     Problem(Box<Trouble>),
 }
 
-/// Why something was not done.
+/// The HTTP status, FleetLock error body and headers of a rejected or failed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Trouble {
     status: StatusCode,
@@ -39,19 +39,20 @@ pub(super) struct Trouble {
 }
 
 impl Answer {
-    /// A document.
+    /// Creates a successful response with a JSON body.
     pub(super) fn json(document: &impl serde::Serialize) -> Self {
         Self::Json(serde_json::to_vec(document).unwrap_or_default().into())
     }
 
-    /// A refusal.
+    /// Creates an error response. `kind` and `value` are the code and the message in FleetLock's
+    /// error body.
     pub(super) fn problem(status: StatusCode, kind: &str, value: impl Into<String>) -> Self {
         let problem = Problem { kind: kind.to_owned(), value: value.into(), view: None };
         Self::Problem(Box::new(Trouble { status, problem, retry_after: None, allow: None }))
     }
 
-    /// A slot may be free later. Nothing is wrong with the request, and nothing with the server: the
-    /// group is locked.
+    /// Creates the response for a client that must wait for a slot. The status is 423 Locked,
+    /// because neither the request nor the server is at fault.
     pub(super) fn waiting(
         kind: &str,
         value: String,
@@ -63,21 +64,22 @@ impl Answer {
         Self::Problem(Box::new(Trouble { status, problem, retry_after: ask_again, allow: None }))
     }
 
-    /// Another installation has the slot of this id; `view` shows it.
+    /// Creates the 409 Conflict response for a node id whose slot another installation holds.
+    /// `view` shows that holder.
     pub(super) fn duplicate(value: String, view: SlotsView) -> Self {
         let problem = Problem { kind: DUPLICATE.to_owned(), value, view: Some(view) };
         let status = StatusCode::CONFLICT;
         Self::Problem(Box::new(Trouble { status, problem, retry_after: None, allow: None }))
     }
 
-    /// Another method than `allow` was used.
+    /// Creates the 405 response for a request with a method other than `allow`.
     pub(super) fn method(allow: &'static str) -> Self {
         let (status, kind) = (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed".to_owned());
         let problem = Problem { kind, value: format!("use {allow}"), view: None };
         Self::Problem(Box::new(Trouble { status, problem, retry_after: None, allow: Some(allow) }))
     }
 
-    /// What the store says instead of doing it.
+    /// Converts an error of the lock store into an error response.
     pub(super) fn of_store(error: &StoreError) -> Self {
         let (status, kind) = match error {
             StoreError::Refused(_) => (StatusCode::CONFLICT, DUPLICATE),
@@ -89,7 +91,7 @@ impl Answer {
         Self::problem(status, kind, error.to_string())
     }
 
-    /// The kind of a refusal, for the log.
+    /// Returns a short name for the kind of response, for the log.
     pub(super) fn kind(&self) -> &str {
         match self {
             Self::Granted(_) => "granted",
@@ -99,7 +101,7 @@ impl Answer {
         }
     }
 
-    /// In HTTP.
+    /// Encodes the response as HTTP.
     pub(super) fn into_response(self) -> Response<Full<Bytes>> {
         let (status, body) = match &self {
             Self::Granted(_) | Self::Ok => (StatusCode::OK, Bytes::new()),

@@ -1,5 +1,5 @@
-//! The semaphores of a fleet in an embedded database: one durable transaction a change, of only what
-//! changed.
+//! The hub's embedded lock store, which keeps a fleet's semaphores in a redb database. Each change
+//! is one durable transaction that writes only the modified entries.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -20,23 +20,24 @@ use redb::{
 };
 use serde::Serialize;
 
-/// Groups by name, as JSON.
+/// The table of lock groups, as JSON by group name.
 const GROUPS: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
-/// Nodes by id, as JSON.
+/// The table of node records, as JSON by node id.
 const NODES: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
-/// The rest: [`Content`] without groups and nodes, as JSON.
+/// The single-row table that holds [`Content`] without its groups and nodes, as JSON.
 const REST: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 
-/// Opens or creates the database `path` as a store. No other process may have it open. Clients that were
-/// polling before a restart keep their places if they poll again within `ttl`.
+/// Opens or creates the database at `path` as a lock store. No other process may have it open.
+/// Clients that were polling before a restart keep their queue positions if they poll again within
+/// `ttl`.
 ///
 /// # Errors
-/// `Unusable` when the database cannot be opened or parsed.
+/// `Unusable` if the database cannot be opened or parsed.
 pub fn open(path: &Path, ttl: Duration) -> Result<LocalStore, StoreError> {
     LocalStore::with_database(Arc::new(Embedded::open(path)?), path.with_extension("machines"), ttl)
 }
 
-/// An open database, and what it holds.
+/// An open redb database with a cached copy of its content.
 #[derive(Debug)]
 struct Embedded {
     path: PathBuf,
@@ -45,12 +46,11 @@ struct Embedded {
 
 #[derive(Debug)]
 struct Inside {
-    /// Closed after a write that failed: it takes no more until it is reopened, and whether that
-    /// write is in it is only known then.
+    /// `None` after a failed write: redb accepts no more writes until it is reopened, and only then
+    /// is it known whether that write took effect.
     redb: Option<redb::Database>,
-    /// Replaced once a change is durable.
+    /// The cached content of the database, replaced only once a change is durable.
     content: Arc<Content>,
-    /// The last write failed.
     failed: bool,
 }
 
@@ -86,12 +86,13 @@ impl Embedded {
         Ok(Self { path: path.to_owned(), inside: Mutex::new(inside) })
     }
 
-    /// What is inside, reopened if need be.
+    /// Locks the database state, and reopens the database if a failed write has closed it.
     fn inside(&self) -> Result<MutexGuard<'_, Inside>, StoreError> {
         let mut inside = self.inside.lock().unwrap_or_else(PoisonError::into_inner);
         if inside.redb.is_none() {
             let opened = load(&self.path);
-            // It was good: there may be room again later.
+            // The database has worked before, so treat the error as temporary: disk space may be
+            // freed later.
             let (redb, content) =
                 opened.map_err(|error| StoreError::Unreachable { what: error.to_string() })?;
             (inside.redb, inside.content) = (Some(redb), Arc::new(content));
@@ -115,7 +116,7 @@ impl Embedded {
     }
 }
 
-/// Opens a database, and reads what it holds.
+/// Opens and verifies the database at `path`, and reads its content.
 fn load(path: &Path) -> Result<(redb::Database, Content), StoreError> {
     let place = path.display().to_string();
     let unusable = |error: redb::Error| {
@@ -137,17 +138,18 @@ fn open_locked(path: &Path) -> Result<File, redb::Error> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(redb::Error::DatabaseAlreadyOpen),
-        // redb locks it again, and decides about other errors.
+        // redb locks the file again, so leave any other locking error to it.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
     }
 }
 
-/// Checks that the last commit is whole. Works on a copy in memory, because redb writes to a file that it opens.
+/// Checks that the last commit is complete. Works on a copy in memory, because redb writes to a
+/// file that it opens.
 ///
 /// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
 /// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
 fn verify(mut file: &File) -> Result<(), redb::Error> {
-    /// The progress that redb reports only when it is about to discard the last commit.
+    /// The repair progress that redb reports only when it is about to discard the last commit.
     const DISCARDING: std::ops::Range<f64> = 0.25..0.35;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
@@ -179,19 +181,21 @@ fn is_damage(error: &redb::Error) -> bool {
     }
 }
 
-/// The message for a damaged database. redb panics at some damage, so the hub's panic hook prints it too.
+/// Returns the message for a corrupt database. redb panics on some kinds of corruption, so the
+/// hub's panic hook prints this too.
 #[must_use]
 pub fn damaged(path: &Path) -> String {
     format!(
-        "cannot open {0}: it is damaged. Put back a copy of it; or see that no machine is down for \
-         an update, and move it away: a new one is made, in which nobody has a slot",
+        "cannot open {0}: it is damaged. Restore it from a backup; or make sure that no machine is down for an \
+            update and move the file away, so that the hub creates a new one in which all slots are free",
         path.display()
     )
 }
 
 fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(), redb::Error> {
     let mut transaction = redb.begin_write()?;
-    // A power cut cannot leave half of a two-phase commit, so `verify` may take an incomplete one for damage.
+    // A power cut cannot leave half of a two-phase commit, so `verify_last_commit` may treat an
+    // incomplete commit as corruption.
     transaction.set_two_phase_commit(true);
     {
         let mut groups = transaction.open_table(GROUPS)?;
@@ -209,12 +213,12 @@ fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(),
         let rest = Content { groups: [].into(), nodes: [].into(), ..after.clone() };
         transaction.open_table(REST)?.insert((), encode(&rest).as_slice())?;
     }
-    // Durable when it returns: that is redb's way unless it is asked for less.
+    // By default, a redb commit is durable when it returns.
     transaction.commit()?;
     Ok(())
 }
 
-/// Everything in the database, as stored.
+/// All rows of the database, not yet parsed.
 #[derive(Default)]
 struct Stored {
     groups: Vec<(String, Vec<u8>)>,
@@ -223,7 +227,7 @@ struct Stored {
 }
 
 fn stored(redb: &redb::Database) -> Result<Stored, redb::Error> {
-    // Tables are made by the first change, with whatever it writes.
+    // The tables may not exist yet: the first write creates them.
     let begin = redb.begin_read()?;
     let rows = |definition| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
         let table: redb::ReadOnlyTable<&str, &[u8]> = match begin.open_table(definition) {
@@ -251,7 +255,7 @@ impl Stored {
             None => Content::default(),
         };
         let bad = |error: serde_json::Error| StoreError::Unusable {
-            what: format!("{place}: not values of lockkeeper's ({error})"),
+            what: format!("{place}: contains data that lockkeeper cannot parse ({error})"),
         };
         for (name, value) in self.groups {
             content.groups.insert(name, serde_json::from_slice::<Group>(&value).map_err(bad)?);
@@ -263,7 +267,8 @@ impl Stored {
     }
 }
 
-/// These values are plain structures with text keys: they always have a JSON form.
+/// Serializes a value as JSON. This cannot fail, because the stored values are plain structures
+/// with string keys.
 fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }

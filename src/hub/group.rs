@@ -1,4 +1,5 @@
-//! Shows a group, and halts or resumes it: our addition to the protocol.
+//! The group endpoint, our extension to the FleetLock protocol. It shows a lock group, halts or
+//! resumes it, or releases a slot that the hub granted.
 
 use hyper::StatusCode;
 use lockkeeper_core::lock::{
@@ -12,11 +13,11 @@ use tracing::info;
 
 use super::{answer::Answer, handler::Handler};
 
-/// Entries of a group's history that are shown, the youngest.
+/// Maximum number of history entries in a response; the newest are kept.
 const LONGEST_HISTORY: usize = 1000;
 
 impl Handler {
-    /// The group, after a change if there is one.
+    /// Applies the requested change, if any, and responds with the state of the group.
     pub(super) async fn group(&self, asked: GroupRequest) -> Answer {
         let GroupRequest { client_params: ClientParams { group, .. }, change, history } = asked;
         let group = group.as_str();
@@ -61,27 +62,29 @@ fn shown(view: SlotsView, history: Vec<Entry>) -> Answer {
     Answer::Group(Box::new(GroupAnswer { view, history }))
 }
 
-/// The change, if a client may make it, with its end by the hub's own clock.
+/// Rejects changes that a hub client may not make, and recomputes a timed halt's expiry by the
+/// hub's own clock.
 fn admissible(change: Change, seen: &SlotsView) -> Result<Change, &'static str> {
     let op = match change.op {
         AdminOp::Halt { halt, for_secs: Some(secs) } => {
             let lasts = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap_or(i64::MAX));
-            let expires = clock::wall().checked_add(lasts).map_err(|_| "that is too long")?;
+            let expires = clock::wall().checked_add(lasts).map_err(|_| "the halt's duration is too long")?;
             AdminOp::Halt { halt: Halt { expires: Some(expires), ..halt }, for_secs: Some(secs) }
         }
         AdminOp::Halt { halt, for_secs: None } => {
             AdminOp::Halt { halt: Halt { expires: None, ..halt }, for_secs: None }
         }
         op @ (AdminOp::Resume | AdminOp::EndHalt(_)) => op,
-        // Who may ask for slots here may free those that were given here, as the protocol has it.
+        // As in the FleetLock protocol, any client that may request slots may also release the
+        // slots that the hub granted.
         AdminOp::Unlock(node)
             if seen.slots.holder(&node).is_none_or(|holder| holder.nonce == NONCE) =>
         {
             AdminOp::Unlock(node)
         }
-        AdminOp::Unlock(_) => return Err("this slot was not given by the hub"),
+        AdminOp::Unlock(_) => return Err("this slot was not granted by the hub"),
         AdminOp::SetMax(_) | AdminOp::Lock(_) | AdminOp::MarkOverdue { .. } => {
-            return Err("only a halt, its end and a slot's end can be asked for here");
+            return Err("the hub's clients can only halt, resume and unlock");
         }
     };
     Ok(Change { op, ..change })

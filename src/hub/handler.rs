@@ -1,4 +1,5 @@
-//! Serves one request of one client: takes slots and gives them back.
+//! Handles FleetLock requests, which acquire and release lock slots, one request per client at a
+//! time.
 
 use std::{
     collections::BTreeMap,
@@ -21,43 +22,42 @@ use tracing::{info, warn};
 
 use super::{answer::Answer, rhythm::Rhythms, rules::Rules};
 
-/// Who asks.
+/// The identity of the client that sent a FleetLock request.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) params: ClientParams,
-    /// Which installation it is; empty for clients that do not say.
+    /// Identifies the client's installation; empty if the client does not send the header.
     pub(super) nonce: String,
-    /// Host name; empty for clients that do not say.
+    /// The client's host name; empty if the client does not send the header.
     pub(super) name: String,
 }
 
-/// Serves clients.
+/// Executes FleetLock requests against the lock store.
 #[derive(Debug)]
 pub struct Handler {
     pub(super) store: SlotStore,
     pub(super) rules: Rules,
-    /// The hub's outbox, if it sends messages.
+    /// Path of the hub's outbox file, if the hub sends notifications.
     pub(super) outbox: Option<PathBuf>,
-    /// Clients with a request under way. What one client asks is done in turn: a late lock after an
-    /// unlock would take a slot that nobody gives back.
+    /// One mutex for each client with a request in progress. A client's requests are serialized,
+    /// because a delayed lock request after an unlock would take a slot that is never released.
     turns: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
     rhythms: Mutex<Rhythms>,
 }
 
 impl Handler {
-    /// A handler over `store`.
     #[must_use]
     pub fn new(store: SlotStore, rules: Rules) -> Self {
         Self { store, rules, turns: Mutex::default(), rhythms: Mutex::default(), outbox: None }
     }
 
-    /// The same for a hub that sends messages, if it has an `outbox`.
+    /// Sets the path of the outbox file, for a hub that sends notifications.
     #[must_use]
     pub fn sending(self, outbox: Option<PathBuf>) -> Self {
         Self { outbox, ..self }
     }
 
-    /// `pre-reboot`
+    /// Handles FleetLock's `pre-reboot` request: grants the client a lock slot, or queues it.
     pub(super) async fn lock(&self, client: Client) -> Answer {
         let _turn = self.turn(&client.params).await;
         let ClientParams { id, group } = &client.params;
@@ -66,15 +66,15 @@ impl Handler {
             rhythms.asks(&client.params, Instant::now(), &self.rules)
         };
         match self.store.poll(group, &claim(&client), ttl).await {
-            // The store knows the id alone.
+            // The store identifies hub clients only by id, so the slot may belong to a clone.
             Ok(Polled::Granted(token)) => match self.elsewhere(&client).await {
                 Ok(None) => {
-                    info!(group, ?id, name = client.name, token, "has a slot");
+                    info!(group, ?id, name = client.name, token, "granted a slot");
                     Answer::Granted(token)
                 }
                 Ok(Some((other, view))) => {
                     let (name, node) = (other.name.clone(), other.node.clone());
-                    warn!(group, ?id, asks = client.name, has = name, "two machines with one id");
+                    warn!(group, ?id, asks = client.name, has = name, "two machines share one node id");
                     Answer::duplicate(Refusal::DuplicateNode { node, name }.to_string(), view)
                 }
                 Err(error) => failed(&error),
@@ -84,7 +84,7 @@ impl Handler {
         }
     }
 
-    /// `steady-state`
+    /// Handles FleetLock's `steady-state` request: releases the client's lock slot.
     pub(super) async fn unlock(&self, client: Client) -> Answer {
         let _turn = self.turn(&client.params).await;
         let ClientParams { id, group } = &client.params;
@@ -95,7 +95,7 @@ impl Handler {
         };
         match given_back {
             Ok(true) => {
-                info!(group, ?id, name = client.name, "gave its slot back");
+                info!(group, ?id, name = client.name, "released a slot");
                 Answer::Ok
             }
             Ok(false) if client.nonce.is_empty() => self.nothing_freed(&client.params).await,
@@ -104,7 +104,8 @@ impl Handler {
         }
     }
 
-    /// A slot that an agent took in etcd itself is not the hub's to free, and whoever tries must learn that.
+    /// Responds to an unlock that released nothing. The hub may not release a slot that an agent
+    /// took directly in etcd, so a client that tries gets an error.
     async fn nothing_freed(&self, ClientParams { id, group }: &ClientParams) -> Answer {
         let view = match self.store.view(std::slice::from_ref(group)).await {
             Ok(mut views) => views.remove(group).unwrap_or_default(),
@@ -114,13 +115,13 @@ impl Handler {
         let Some(holder) = view.slots.holder(id).filter(of_an_agent) else { return Answer::Ok };
         let name = &holder.name;
         let why = format!(
-            "{name} took this slot in etcd, not here: free it with `rebootctl unlock --endpoint`"
+            "{name} took this slot directly in etcd, not through the hub: release it with `rebootctl unlock --endpoint`"
         );
         Answer::duplicate(why, view)
     }
 
-    /// The slot of this client's id, and its group, when it is known to be another installation's:
-    /// both have said which they are.
+    /// Returns the holder and its group if another installation holds the slot under this client's
+    /// id. That is known only if both have sent an installation nonce.
     async fn elsewhere(&self, client: &Client) -> Result<Option<(Holder, SlotsView)>, StoreError> {
         if client.nonce.is_empty() {
             return Ok(None);
@@ -136,7 +137,8 @@ impl Handler {
         Ok(holder.map(|holder| (holder, view)))
     }
 
-    /// Does the store answer, and keep what it is told?
+    /// Handles `/healthz`: checks that the lock store responds and, for the embedded store, that it
+    /// is writable.
     pub(super) async fn health(&self) -> Answer {
         let well = match &self.store {
             SlotStore::Local(store) => store.writable(),
@@ -170,11 +172,11 @@ impl Handler {
 }
 
 pub(super) fn failed(error: &StoreError) -> Answer {
-    warn!("the store: {error}");
+    warn!("lock store request failed: {error}");
     Answer::of_store(error)
 }
 
-/// The claim of a client. Its id may be all that is known of it.
+/// Builds the slot claim for a client. A client that sends no host name is named by its id.
 fn claim(client: &Client) -> Holder {
     let name = if client.name.is_empty() { &client.params.id } else { &client.name };
     Holder {
@@ -190,7 +192,8 @@ fn claim(client: &Client) -> Holder {
     }
 }
 
-/// Why a client waits: what stands in the way of everybody first, then its place.
+/// Returns the error kind and message for a client that must wait. Causes that block the whole
+/// group come before the client's queue position.
 fn why(id: &str, ahead: u64, view: &SlotsView) -> (&'static str, String) {
     let slots = &view.slots;
     let place = match ahead {
@@ -202,7 +205,7 @@ fn why(id: &str, ahead: u64, view: &SlotsView) -> (&'static str, String) {
         return (HALTED, format!("the group is halted by {}: {}", halt.by, halt.reason));
     }
     if let Some(by_hand) = slots.holder(id).filter(|holder| holder.by_hand()) {
-        return (QUEUED, format!("an admin has taken a slot for this id: {}", by_hand.reason));
+        return (QUEUED, format!("an administrator has taken a slot for this id: {}", by_hand.reason));
     }
     if slots.available() == 0 {
         let holders: Vec<&str> = slots.holders.iter().map(|h| h.name.as_str()).collect();
@@ -210,7 +213,7 @@ fn why(id: &str, ahead: u64, view: &SlotsView) -> (&'static str, String) {
         return (FULL, format!("all {} slot(s) are taken, by {holders}; {place}", slots.max));
     }
     if view.settling {
-        return (SETTLING, format!("the group settles after an unlock; {place}"));
+        return (SETTLING, format!("the group is in its settle time after an unlock; {place}"));
     }
     (QUEUED, format!("a slot is free; {place}"))
 }

@@ -1,5 +1,5 @@
-//! From an HTTP request to an answer. Strict about what the protocol says, and easy about what it
-//! leaves open: any content type, and whatever else the body has in it.
+//! Routes and validates the HTTP requests of the FleetLock API. It is strict where the protocol is
+//! specific, and lenient elsewhere: it accepts any content type, and unknown fields in the body.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,6 +9,7 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     header::AUTHORIZATION,
 };
+use lockkeeper_core::text::{Precision, duration};
 use lockkeeper_lock::fleetlock::wire::{
     FLEET, GROUP, GroupRequest, HEADER, HEADER_VALUE, LONGEST_ID, MESSAGES, NAME_HEADER, NODE,
     NONCE_HEADER, PRE_REBOOT, STEADY_STATE,
@@ -22,10 +23,10 @@ use super::{
     secrets::Secrets,
 };
 
-/// Bytes of a body, at most. A request has about a hundred.
+/// Maximum size of a request body. A FleetLock request has about a hundred bytes.
 const LONGEST_BODY: usize = 16 * 1024;
 
-/// What is asked for.
+/// The lock operation that a request's path selects.
 #[derive(Clone, Copy, Debug)]
 enum Verb {
     Lock,
@@ -33,7 +34,7 @@ enum Verb {
     Group,
 }
 
-/// Answers one request. `patience`: how long its body may take.
+/// Handles one HTTP request. `read_timeout` limits the time for receiving its body.
 pub(super) async fn serve(
     handler: Arc<Handler>,
     secrets: Arc<Secrets>,
@@ -42,7 +43,7 @@ pub(super) async fn serve(
 ) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let answer = answer(handler, &secrets, patience, request).await;
-    debug!(%method, path, kind = answer.kind(), "answered");
+    debug!(%method, path, kind = answer.kind(), "handled a request");
     answer.into_response()
 }
 
@@ -66,7 +67,7 @@ async fn answer(
         }
         "/healthz" => return Answer::method("GET"),
         _ => {
-            let value = format!("here are {PRE_REBOOT} and {STEADY_STATE}");
+            let value = format!("no such path; the FleetLock paths are {PRE_REBOOT} and {STEADY_STATE}");
             return Answer::problem(StatusCode::NOT_FOUND, "not_found", value);
         }
     };
@@ -74,7 +75,8 @@ async fn answer(
         Ok(asked) => asked,
         Err(refusal) => return refusal,
     };
-    // In a task of its own: a client that hangs up does not cut a change of the store in half.
+    // Run in a separate task, so that a client that disconnects cannot interrupt a change to the
+    // store.
     let served = tokio::spawn(async move {
         match verb {
             Verb::Lock => handler.lock(client).await,
@@ -88,7 +90,8 @@ async fn answer(
     })
 }
 
-/// The requests that are not about a slot.
+/// Handles the requests for node records, the fleet and notification problems, which do not involve
+/// a lock slot.
 async fn records(
     handler: &Handler,
     secrets: &Secrets,
@@ -109,7 +112,7 @@ fn bad(kind: &str, value: String) -> Answer {
     Answer::problem(StatusCode::BAD_REQUEST, kind, value)
 }
 
-/// Checks method, token and header.
+/// Checks the request's method, bearer token and FleetLock header.
 fn admit(secrets: &Secrets, request: &Request<Incoming>) -> Result<(), Answer> {
     if request.method() != Method::POST {
         return Err(Answer::method("POST"));
@@ -117,19 +120,19 @@ fn admit(secrets: &Secrets, request: &Request<Incoming>) -> Result<(), Answer> {
     let authorization =
         request.headers().get(AUTHORIZATION).map(hyper::header::HeaderValue::as_bytes);
     if !secrets.admit(authorization) {
-        let value = "this server wants a token: Authorization: Bearer …";
+        let value = "this server requires a token: Authorization: Bearer …";
         return Err(Answer::problem(StatusCode::UNAUTHORIZED, "unauthorized", value));
     }
     let header = request.headers().get(HEADER);
     if header.is_none_or(|value| value.as_bytes() != HEADER_VALUE.as_bytes()) {
         let value =
-            format!("this is no FleetLock request: header {HEADER}: {HEADER_VALUE} is missing");
+            format!("this is not a FleetLock request: header {HEADER}: {HEADER_VALUE} is missing");
         return Err(bad("missing_header", value));
     }
     Ok(())
 }
 
-/// The client of a request that is as it should be, and all that it asks.
+/// Validates and parses a lock request, and returns the client's identity and the request body.
 async fn read(
     secrets: &Secrets,
     patience: Duration,
@@ -170,7 +173,8 @@ async fn body(patience: Duration, body: Incoming) -> Result<Bytes, Answer> {
             Err(Answer::problem(StatusCode::BAD_REQUEST, "invalid_body", value))
         }
         Err(_) => {
-            let value = format!("the body did not come within {patience:?}");
+            let limit = duration(patience, Precision::Exact);
+            let value = format!("the body did not arrive within {limit}");
             Err(Answer::problem(StatusCode::REQUEST_TIMEOUT, "slow_body", value))
         }
     }

@@ -1,12 +1,12 @@
-//! The hub: serves the reboot lock over FleetLock to nodes that have no agent of ours, and to agents
-//! that shall not reach etcd.
+//! The hub serves the reboot lock over the FleetLock HTTP protocol, to nodes that do not run our
+//! agent and to agents that should not have access to etcd.
 //!
 //! ```text
 //! connection (TLS) ─► http: path, method, token, header, body ─► handler: one client at a time ─► store
 //! ```
 //!
-//! It keeps nothing itself: slots, queue and order are the store's, so that any number of instances
-//! may serve one etcd, and agents wait in the same queue.
+//! The hub keeps no lock state of its own: slots and queue are in the lock store. So any number of
+//! hubs can serve one etcd, and agents that use etcd directly wait in the same queue.
 
 mod answer;
 pub mod database;
@@ -36,10 +36,8 @@ use lockkeeper_lock::{
 };
 use tracing::info;
 
-/// The store that the configuration names, with the slots that it gives to groups.
-///
-/// # Errors
-/// When the embedded one cannot be opened or written.
+/// Opens the lock store that the configuration names. For the embedded store, this also applies the
+/// configured number of slots per group, and fails if the database cannot be opened or written.
 pub async fn store(hub: &Hub) -> Result<SlotStore, StoreError> {
     let store = match hub.store {
         Store::Etcd => SlotStore::Etcd(EtcdStore::new(&Access::from(&hub.etcd), &hub.etcd.prefix)),
@@ -54,8 +52,8 @@ pub async fn store(hub: &Hub) -> Result<SlotStore, StoreError> {
     Ok(store)
 }
 
-/// Gives each group the slots that the configuration says: one where it says nothing, also where it
-/// once said more.
+/// Sets each group's number of slots as configured. A group that the configuration does not list
+/// gets one slot, even if an earlier configuration gave it more.
 async fn size(store: &SlotStore, hub: &Hub) -> Result<(), StoreError> {
     let mut groups: BTreeMap<String, u32> =
         store.groups().await?.into_iter().map(|group| (group, 1)).collect();
@@ -63,7 +61,7 @@ async fn size(store: &SlotStore, hub: &Hub) -> Result<(), StoreError> {
     for (group, slots) in groups {
         let (op, by) = (AdminOp::SetMax(slots), "the hub's configuration".to_owned());
         store.admin(&group, &Change { op, by, reason: String::new() }).await?;
-        info!(group, slots, "a group");
+        info!(group, slots, "set the group's number of slots");
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Takes the records of agents, and shows them the fleet: our addition to the protocol.
+//! Our extensions to the FleetLock protocol through which agents publish their node records, and
+//! read the fleet and its notification problems.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::{
 };
 
 impl Handler {
-    /// Keeps or forgets the record in `body`.
+    /// Stores the node record in `body`, or deletes the stored one if the request has no record.
     pub(super) async fn node(&self, body: &[u8]) -> Answer {
         let bad = |why: String| Answer::problem(StatusCode::BAD_REQUEST, "invalid_body", why);
         let NodeRequest { id, mut record } = match serde_json::from_slice(body) {
@@ -32,9 +33,9 @@ impl Handler {
             if report.groups.len() > MOST_GROUPS
                 || !report.groups.iter().all(|group| is_group_name(group))
             {
-                return bad(format!("groups must be at most {MOST_GROUPS} names of groups"));
+                return bad(format!("groups must be at most {MOST_GROUPS} valid group names"));
             }
-            // For its clients, the hub decides how long a group settles.
+            // The hub, not the client, decides the settle time of its clients' groups.
             report.pace.settle = u32::try_from(self.rules.settle.as_secs()).unwrap_or(u32::MAX);
         }
         let kept = match record {
@@ -53,7 +54,8 @@ impl Handler {
         )
     }
 
-    /// The fleet. It says which machines lack which updates, so only clients that have proved themselves get it.
+    /// Responds with the whole fleet. This reveals which machines lack which updates, so only
+    /// authenticated clients get it.
     pub(super) async fn fleet(&self, secrets: &Secrets) -> Answer {
         if !secrets.knows_clients() {
             let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
@@ -62,7 +64,7 @@ impl Handler {
         self.store.fleet().await.map_or_else(|error| failed(&error), |fleet| Answer::json(&fleet))
     }
 
-    /// Why messages do not arrive.
+    /// Responds with the reasons why notifications cannot be delivered.
     pub(super) async fn messages(&self) -> Answer {
         let problems = notify::problems(&self.store, self.outbox.as_deref()).await;
         problems.map_or_else(|error| failed(&error), |problems| Answer::json(&problems))

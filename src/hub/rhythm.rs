@@ -1,7 +1,8 @@
-//! How often each client asks: that is how long its place in the queue is kept.
+//! Tracks how often each client polls, which determines how long its queue ticket is kept.
 //!
-//! Some ask every few seconds, Zincati every five minutes, and a nightly job once. A ticket of one who
-//! does not come back before tomorrow would keep a free slot from everybody else.
+//! Some clients poll every few seconds, Zincati every five minutes, and a nightly job only once.
+//! The ticket of a client that does not return until tomorrow would keep all others from a free
+//! slot.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,12 +11,12 @@ use tokio::time::Instant;
 
 use super::rules::Rules;
 
-/// When each client asked last, and its longest pause.
+/// For each client, the time of its last poll and its longest interval between two polls.
 #[derive(Debug, Default)]
 pub(super) struct Rhythms(BTreeMap<ClientParams, (Instant, Duration)>);
 
 impl Rhythms {
-    /// A client asks `now`; for how long its ticket is good.
+    /// Records a poll by `client` at `now`, and returns how long its queue ticket stays valid.
     pub(super) fn asks(&mut self, client: &ClientParams, now: Instant, rules: &Rules) -> Duration {
         self.0.retain(|_, (last, _)| now.duration_since(*last) < rules.ticket_ttl);
         let pause = match self.0.get(client) {
@@ -48,8 +49,8 @@ mod tests {
         assert_eq!(asks("agent", 10), 30);
         assert_eq!(asks("zincati", 10), 30);
         assert_eq!(asks("zincati", 320), 620);
-        assert_eq!(asks("zincati", 325), 620, "one quick question does not change its habits");
-        assert_eq!(asks("zincati", 655), 660, "and none is waited for longer than by the rules");
+        assert_eq!(asks("zincati", 325), 620, "one quick poll does not shorten the interval");
+        assert_eq!(asks("zincati", 655), 660, "capped at ticket_ttl");
         assert_eq!(asks("nightly", 700), 30);
         assert_eq!(asks("nightly", 700 + 86_400), 30);
     }

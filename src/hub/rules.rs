@@ -1,31 +1,32 @@
-//! The hub's settings, as far as its answers depend on them.
+//! The hub settings that govern its lock queue.
 
 use std::time::Duration;
 
 use lockkeeper_config::hub::Hub;
 
-/// Who is not told when to ask again is waited for so long at first.
+/// Lifetime of a new client's queue ticket if the hub sends no `Retry-After` header.
 const UNTOLD: Duration = Duration::from_secs(30);
 
-/// By which rules it is served.
+/// The timing rules of the hub's lock queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// Who has not polled for this long has left the queue, however rarely it asks.
+    /// A client that has not polled for this long loses its queue position, however rarely it
+    /// usually polls.
     pub ticket_ttl: Duration,
-    /// Nobody is admitted for this long after a slot was given back.
+    /// No client gets a slot for this long after a slot was released.
     pub settle: Duration,
-    /// When a waiting client is told to ask again; zero: it is not told.
+    /// The `Retry-After` time that waiting clients receive; zero omits the header.
     pub ask_again: Duration,
 }
 
 impl Rules {
-    /// Those of a configuration.
     #[must_use]
     pub fn of(hub: &Hub) -> Self {
         Self { ticket_ttl: hub.ticket_ttl, settle: hub.settle, ask_again: hub.ask_again }
     }
 
-    /// How long somebody is waited for of whom it is not known when, or whether, he asks again.
+    /// Returns the lifetime of the queue ticket of a client whose poll interval is not known yet,
+    /// and which may never poll again.
     #[must_use]
     pub(crate) fn first_ttl(&self) -> Duration {
         let told = Some(self.ask_again.saturating_mul(3)).filter(|told| !told.is_zero());

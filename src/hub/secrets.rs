@@ -1,5 +1,5 @@
-//! What the hub proves itself with, and what clients prove themselves with: files, read at the start
-//! and at a reload.
+//! The hub's TLS certificates, and the tokens and CAs that authenticate its clients. They are read
+//! from files at startup and on reload.
 
 use std::{
     fs, io,
@@ -19,46 +19,42 @@ use rustls::{
 use sha2::Sha256;
 use tokio_rustls::TlsAcceptor;
 
-/// A token shorter than this is guessed sooner or later.
+/// Minimum length of a bearer token; a shorter one could eventually be guessed.
 const SHORTEST_TOKEN: usize = 16;
 
-/// A secret cannot be used.
+/// A token, key or certificate file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
-    /// The file cannot be read.
     #[error("cannot read {path}")]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// It does not hold what it should.
+    /// The file was read, but its content is invalid.
     #[error("{path} {what}")]
     Useless {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file, phrased to follow its path in a sentence.
         what: String,
     },
-    /// Certificate, key and authority do not go together.
+    /// The certificate, key and CA do not form a valid TLS configuration.
     #[error("the certificate in {path} cannot be used")]
     Tls {
-        /// The certificate's file.
+        /// Path of the certificate file.
         path: PathBuf,
-        /// Why.
         source: rustls::Error,
     },
 }
 
-/// Tokens and certificates.
+/// The bearer tokens and TLS configuration of one of the hub's listeners.
 #[derive(Default)]
 pub struct Secrets {
-    /// Any of these admits; without a list, everybody is admitted.
+    /// The accepted bearer tokens; with `None`, no token is required.
     tokens: Option<Vec<String>>,
-    /// How connections are secured, if they are.
+    /// The TLS acceptor, or `None` for plain HTTP.
     pub(super) tls: Option<TlsAcceptor>,
-    /// The authorities of which clients must have a certificate; empty if they need none.
+    /// The CAs of which one must have signed a client's certificate; empty if clients need no
+    /// certificate.
     client_cas: Vec<CertificateDer<'static>>,
 }
 
@@ -73,7 +69,7 @@ impl std::fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// Reads the files that `hub` names.
+    /// Loads the secrets of the FleetLock listener from the files that the configuration names.
     pub fn load(hub: &Hub) -> Result<Self, SecretsError> {
         let tokens = hub.token_file.as_deref().map(tokens).transpose()?;
         let tls = hub.tls.as_ref().map(tls).transpose()?;
@@ -82,11 +78,12 @@ impl Secrets {
         Ok(Self { tokens, tls, client_cas })
     }
 
-    /// Those of the page, beside those of the `lock`. Nothing that admits a viewer may also take a slot, so
-    /// the tokens must differ, and no client certificate is asked for.
+    /// Loads the secrets of the web page's listener. A viewer's credentials must not allow taking a
+    /// slot, so the tokens must differ from those in `lock`, and no client certificate is
+    /// requested.
     pub fn of_viewers(hub: &Hub, lock: &Self) -> Result<Self, SecretsError> {
         let Some(view) = &hub.view else {
-            // Without a page, nobody is admitted.
+            // No page is configured, so reject every request.
             return Ok(Self { tokens: Some(Vec::new()), ..Self::default() });
         };
         let tokens = view.token_file.as_deref().map(tokens).transpose()?;
@@ -102,19 +99,21 @@ impl Secrets {
         Ok(Self { tokens, tls, client_cas: Vec::new() })
     }
 
-    /// Whether clients have to prove themselves.
+    /// Returns whether clients must authenticate with a token or a certificate.
     pub(super) fn knows_clients(&self) -> bool {
         self.tokens.is_some() || !self.client_cas.is_empty()
     }
 
-    /// Whether a connection that was accepted under `earlier` secrets would still pass the TLS handshake.
+    /// Returns whether a connection that was accepted under the `earlier` secrets would still pass
+    /// the TLS handshake.
     pub(super) fn trusts_handshake_of(&self, earlier: &Self) -> bool {
         let same_cas = !earlier.client_cas.is_empty()
             && earlier.client_cas.iter().all(|ca| self.client_cas.contains(ca));
         self.tls.is_some() == earlier.tls.is_some() && (self.client_cas.is_empty() || same_cas)
     }
 
-    /// As [`Self::admit`], or with the token as the password of HTTP Basic, which is all that a browser can send.
+    /// Like [`Self::is_authorized`], but also accepts the token as an HTTP Basic password, which is
+    /// all that a browser can send.
     pub(super) fn admit_browser(&self, authorization: Option<&[u8]>) -> bool {
         let as_bearer = || {
             let (scheme, coded) = authorization?.split_at_checked(6)?;
@@ -125,19 +124,19 @@ impl Secrets {
         self.admit(as_bearer().as_deref().or(authorization))
     }
 
-    /// Whether a request with this `Authorization` may be served.
+    /// Returns whether a request with this `Authorization` header may be served.
     pub(super) fn admit(&self, authorization: Option<&[u8]>) -> bool {
         let Some(tokens) = &self.tokens else { return true };
         let Some((scheme, shown)) = authorization.and_then(|text| text.split_at_checked(7)) else {
             return false;
         };
-        // All are looked at, so that the time taken tells nothing of which one is like it.
+        // Compare against every token, so that the timing does not reveal which one matches.
         let admitted = tokens.iter().filter(|token| same(token.as_bytes(), shown)).count();
         scheme.eq_ignore_ascii_case(b"bearer ") && admitted > 0
     }
 }
 
-/// Compares in a time that does not depend on where the two differ.
+/// Compares two tokens in a time that does not depend on where they differ.
 fn same(token: &[u8], shown: &[u8]) -> bool {
     let tag = |text: &[u8]| {
         let mut mac = Hmac::<Sha256>::new_from_slice(token).ok()?;
@@ -148,7 +147,8 @@ fn same(token: &[u8], shown: &[u8]) -> bool {
     theirs.verify(&own.finalize().into_bytes()).is_ok()
 }
 
-/// The tokens in a file, one a line, so that a new one can be handed out before the old one goes.
+/// Reads the tokens in a file, one per line. Several are allowed so that a new token can be
+/// distributed before the old one is removed.
 fn tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
     let useless =
         |what: &str| SecretsError::Useless { path: path.to_owned(), what: what.to_owned() };
@@ -162,7 +162,7 @@ fn tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
         return Err(useless(&format!("has a token of less than {SHORTEST_TOKEN} characters")));
     }
     if !tokens.iter().all(|token| token.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err(useless("has a token with something else than printable ASCII characters"));
+        return Err(useless("has a token with characters other than printable ASCII"));
     }
     Ok(tokens)
 }

@@ -1,4 +1,5 @@
-//! Takes connections, and ends them in good order.
+//! The hub's HTTP server: accepts connections, performs the TLS handshake, and shuts down
+//! gracefully.
 
 use std::{future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -7,6 +8,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::GracefulShutdown,
 };
+use lockkeeper_core::text::{Precision, duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -22,15 +24,15 @@ use super::{
     view::{self, Viewer},
 };
 
-/// What is given to clients, at most.
+/// The connection limit and timeouts of a hub listener.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections at once; more wait to be taken.
+    /// Maximum number of concurrent connections; further ones wait to be accepted.
     pub connections: usize,
-    /// Time for a TLS handshake, for the head of a request (also for the next one on a connection
-    /// that is kept), and for its body.
+    /// The timeout for each of the TLS handshake, a request's headers (also those of the next
+    /// request on a keep-alive connection) and its body.
     pub patience: Duration,
-    /// Time to finish what is under way, once the hub is told to stop.
+    /// How long requests in progress may take to finish when the hub shuts down.
     pub farewell: Duration,
 }
 
@@ -44,12 +46,12 @@ impl Default for Limits {
     }
 }
 
-/// What a listener serves.
+/// The service that a hub listener provides.
 #[derive(Clone, Debug)]
 pub enum Site {
-    /// FleetLock.
+    /// The FleetLock API.
     Lock(Arc<Handler>),
-    /// The page and the metrics.
+    /// The read-only web page and the fleet's metrics.
     View(Arc<Viewer>),
 }
 
@@ -65,7 +67,7 @@ impl From<Viewer> for Site {
     }
 }
 
-/// A listening hub.
+/// One listening socket of the hub, with the service that it provides.
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
@@ -75,7 +77,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens at `address`. `secrets` may change; each request is checked against the newest.
+    /// Listens at `address`. `secrets` may change on reload; each request is checked against the
+    /// latest value.
     pub async fn bind(
         address: SocketAddr,
         site: impl Into<Site>,
@@ -86,12 +89,13 @@ impl Server {
         Ok(Self { listener, site: site.into(), secrets, limits })
     }
 
-    /// Where it listens.
+    /// Returns the local address that the server listens on.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves until `stop`; then takes no more connections and finishes what is under way.
+    /// Serves until `stop` completes, then stops accepting connections and lets requests in
+    /// progress finish.
     pub async fn run(self, stop: impl Future<Output = ()>) {
         let places = Arc::new(Semaphore::new(self.limits.connections));
         let graceful = GracefulShutdown::new();
@@ -104,15 +108,15 @@ impl Server {
             match accepted {
                 Ok((stream, place)) => self.welcome(stream, place, &graceful),
                 Err(error) => {
-                    // Out of file descriptors, most likely: let others finish.
-                    warn!("a connection cannot be taken: {error}");
+                    // Most likely out of file descriptors; give other connections time to finish.
+                    warn!("cannot accept a connection: {error}");
                     sleep(Duration::from_millis(100)).await;
                 }
             }
         }
         drop(self.listener);
         if timeout(self.limits.farewell, graceful.shutdown()).await.is_err() {
-            warn!("some requests did not end in time");
+            warn!("some requests did not finish before the shutdown timeout");
         }
     }
 
@@ -126,13 +130,13 @@ impl Server {
     }
 
     fn welcome(&self, stream: TcpStream, place: OwnedSemaphorePermit, graceful: &GracefulShutdown) {
-        // A hand-off is one small packet each way: do not wait for more.
+        // A lock request and its response are one small packet each, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
         let (site, secrets) = (self.site.clone(), self.secrets.clone());
         let at_accept = Arc::clone(&secrets.borrow());
         let (patience, watcher) = (self.limits.patience, graceful.watcher());
-        // Boxed: a task is an aligned allocation, which glibc reuses badly. Large ones leave a hole beside each
-        // record that the hub keeps.
+        // Box the future: a tokio task is an aligned allocation, which glibc reuses badly. Large
+        // tasks leave a hole in the heap next to each record that the hub keeps.
         tokio::spawn(Box::pin(async move {
             let _place = place;
             let Some(tls) = at_accept.tls.clone() else {
@@ -142,8 +146,10 @@ impl Server {
                 Ok(Ok(stream)) => {
                     converse(stream, site, at_accept, secrets, patience, watcher).await;
                 }
-                Ok(Err(error)) => debug!("no TLS: {error}"),
-                Err(_) => debug!("no TLS within {patience:?}"),
+                Ok(Err(error)) => debug!("TLS handshake failed: {error}"),
+                Err(_) => {
+                    debug!("TLS handshake timed out after {}", duration(patience, Precision::Exact));
+                }
             }
         }));
     }
@@ -164,7 +170,7 @@ async fn converse<S>(
         let trusted = secrets.trusts_handshake_of(&at_accept);
         async move {
             if !trusted {
-                // An error closes the connection, and the client has to shake hands again.
+                // An error closes the connection, which forces the client into a new TLS handshake.
                 return Err(io::Error::other("the TLS settings have changed"));
             }
             Ok(match site {
@@ -183,6 +189,6 @@ async fn converse<S>(
         .max_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = watcher.watch(connection).await {
-        debug!("a connection ended: {error}");
+        debug!("connection closed with an error: {error}");
     }
 }

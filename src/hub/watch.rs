@@ -1,4 +1,5 @@
-//! What the hub does unasked: it marks overdue holders in all groups, and sends messages.
+//! The hub's background tasks, which mark overdue lock holders in all groups and send
+//! notifications.
 
 use std::time::Duration;
 
@@ -11,13 +12,13 @@ use tracing::debug;
 const LOOK: Duration = Duration::from_secs(5);
 const NAME: &str = "the hub";
 
-/// How the hub's messages go out.
+/// Returns the client that delivers the hub's notifications.
 #[must_use]
 pub fn courier(hub: &Hub) -> Courier {
     Courier { notify: hub.notify.clone(), mail_socket: "/run/lockkeeper-hub-mail.socket" }
 }
 
-/// Starts the tasks. A hub with neither page nor messages only answers requests.
+/// Spawns the background tasks. A hub with neither a web page nor notifications needs none.
 pub fn start(hub: &Hub, store: &SlotStore) {
     if let Some(file) = hub.outbox() {
         let sender =
@@ -31,7 +32,7 @@ pub fn start(hub: &Hub, store: &SlotStore) {
         let mut overdue = Overdue::default();
         loop {
             if let Err(error) = look(&store, &mut overdue, expected).await {
-                debug!("cannot tell who is overdue: {error}");
+                debug!("cannot check for overdue holders: {error}");
             }
             tokio::time::sleep(LOOK).await;
         }

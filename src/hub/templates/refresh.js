@@ -25,7 +25,7 @@ async function refresh() {
 
 async function tick() {
   if (live.control.checked && !document.hidden) {
-    const warning = await refresh().then(() => "", () => "The hub does not answer. This page is out of date.");
+    const warning = await refresh().then(() => "", () => "The hub does not respond. This page is out of date.");
     if (stale.textContent !== warning) stale.textContent = warning;
   }
   setTimeout(tick, EVERY_MS);

@@ -1,4 +1,5 @@
-//! Filter, order and page number, as they stand in the address. Links are relative, so any proxy path works.
+//! The URL query of the web page: filter, sort order and page number. Links are relative, so the
+//! page works behind a proxy at any path.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +8,20 @@ use url::form_urlencoded::{Serializer, parse};
 
 const KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
 
-/// A mistake in a query.
+/// An invalid value in the web page's URL query.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AddressError {
     #[error(transparent)]
     Sort(#[from] UnknownSort),
-    #[error("page must be a number from 1")]
+    #[error("page must be a number, starting at 1")]
     Page,
 }
 
-/// The query of a request.
+/// The parsed URL query of a request for the web page.
 #[derive(Debug)]
 pub(super) struct Address {
     pub selection: Selection,
-    /// From 1.
+    /// The page number, starting at 1.
     pub page: usize,
     pairs: BTreeMap<String, String>,
 }
@@ -54,7 +55,7 @@ impl Address {
         word.parse() == Ok(self.selection.sort)
     }
 
-    /// A link to the list of machines with one key changed, from its first page.
+    /// Returns a link to the first page of the machine list, with one query parameter changed.
     pub(super) fn with(&self, key: &str, value: &str) -> String {
         let others =
             self.pairs.iter().filter(|(other, _)| ![key, "page", "id"].contains(&other.as_str()));
@@ -65,7 +66,7 @@ impl Address {
     }
 }
 
-/// A link to a machine's page.
+/// Returns a relative link to a machine's detail page.
 pub(super) fn of_machine(node: &str) -> String {
     format!("machine?{}", Serializer::new(String::new()).append_pair("id", node).finish())
 }

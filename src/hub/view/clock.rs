@@ -1,16 +1,16 @@
-//! Times as the page shows them: in the hub's time zone.
+//! Formats times for the web page, in the hub's time zone.
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::text::{self, TimeStyle};
 
-/// The moment at which a page is made.
+/// The time at which a web page is rendered, and the time zone in which it shows times.
 pub(super) struct Clock {
     pub now: Timestamp,
     pub zone: TimeZone,
 }
 
 impl Clock {
-    /// A sentence, with each instant in local time.
+    /// Rewrites each timestamp in `text` as local time.
     pub(super) fn sentence(&self, text: impl AsRef<str>) -> String {
         text::localize(text.as_ref(), &self.zone)
     }
@@ -19,12 +19,12 @@ impl Clock {
         text::time(*at, &self.zone, TimeStyle::Full)
     }
 
-    /// `Fri 02:10`.
+    /// Formats a time with its weekday, such as `Fri 02:10`.
     pub(super) fn short(&self, at: &Timestamp) -> String {
         text::time(*at, &self.zone, TimeStyle::Weekday)
     }
 
-    /// `7 min`.
+    /// Formats the time that has passed since `at`, such as `7 min`.
     pub(super) fn age(&self, at: &Timestamp) -> String {
         text::elapsed(*at, self.now)
     }

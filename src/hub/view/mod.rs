@@ -1,4 +1,4 @@
-//! The page and the fleet's metrics, on a listener of their own. No request here writes anything.
+//! The fleet's read-only web page and Prometheus metrics, served on a listener of their own.
 
 mod address;
 mod clock;

@@ -1,4 +1,4 @@
-//! What each template in `templates/` is given. The templates escape all of it.
+//! The data that each HTML template in `templates/` renders. The templates escape all of it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,11 +19,11 @@ use super::{
     viewer::Seen,
 };
 
-/// Machines on one page, and entries of each list above them.
+/// Limits for the rows on one page of the machine table, and for the entries of the other lists.
 const ROWS: usize = 200;
 const LISTED: usize = 20;
 
-/// The start of a list.
+/// The first entries of a list, and the number of entries that were left out.
 struct Listed<T> {
     first: Vec<T>,
     more: usize,
@@ -45,7 +45,7 @@ pub(super) struct FleetPage<'a> {
     address: &'a Address,
     fleet: &'a Fleet,
     problems: &'a [String],
-    /// By kind.
+    /// The fleet's problems, grouped by kind.
     troubles: Vec<(Kind, Listed<Trouble<'a>>)>,
     trouble_count: usize,
     groups: BTreeSet<&'a String>,
@@ -109,7 +109,7 @@ pub(super) struct MachinePage<'a> {
 }
 
 impl<'a> MachinePage<'a> {
-    /// `None` if nothing is known of the machine.
+    /// Builds a machine's detail page, or returns `None` if nothing is known about the machine.
     pub(super) fn new(
         fleet: &'a Fleet,
         id: &'a str,
@@ -152,7 +152,8 @@ pub(super) struct ErrorPage<'a> {
     pub text: &'a str,
 }
 
-/// The class that colours a verdict. Its word says the same without colour.
+/// Returns the CSS class that colours a verdict. The page also shows the verdict's code, so colour
+/// is never the only cue.
 fn tone(code: impl AsRef<str>) -> &'static str {
     use lockkeeper_core::cycle::verdict::{Concern, Word};
     match Word::ALL.iter().find(|word| word.code() == code.as_ref()) {

@@ -1,4 +1,4 @@
-//! From a visitor's request to a page.
+//! Routes the HTTP requests for the web page, its static files and the metrics.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ use crate::secrets::Secrets;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const TEXT: &str = "text/plain; charset=utf-8";
-/// Path, type and content.
+/// The URL path, content type and content of each static file.
 const FILES: [(&str, &str, &str); 3] = [
     ("/style.css", "text/css; charset=utf-8", include_str!("../templates/style.css")),
     ("/refresh.js", "text/javascript; charset=utf-8", include_str!("../templates/refresh.js")),
@@ -33,10 +33,10 @@ const FILES: [(&str, &str, &str); 3] = [
 ];
 
 type Answer = Response<Full<Bytes>>;
-/// Status, title and text of an error page.
+/// The HTTP status, title and text of an error page.
 type Refusal = (StatusCode, &'static str, String);
 
-/// Answers one request.
+/// Handles one HTTP request for the web page or the metrics.
 pub(crate) async fn serve(viewer: &Viewer, secrets: &Secrets, request: Parts) -> Answer {
     if !secrets.admit_browser(request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes)) {
         let mut answer = answer(

@@ -1,8 +1,13 @@
-//! Reads the fleet for visitors: once for all of them, however many there are.
+//! Reads the fleet for the web page. All visitors share one cached snapshot, so their number does
+//! not add load on the lock store.
 
 use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
-use lockkeeper_core::{fleet::overview::Fleet, lock::history::Entry};
+use lockkeeper_core::{
+    fleet::overview::Fleet,
+    lock::history::Entry,
+    text::{Precision, duration},
+};
 use lockkeeper_lock::{SlotStore, StoreError};
 use lockkeeper_notify as notify;
 use tokio::{
@@ -10,31 +15,32 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// A reading is shown for this long.
+/// How long a fleet snapshot is reused before the lock store is read again.
 const FRESH: Duration = Duration::from_secs(2);
-/// Shorter than a scrape's default timeout, so that Prometheus learns that the store is down.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// The timeout for reading the fleet. It is shorter than Prometheus's default scrape timeout, so
+/// that a scrape can report that the store is down.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// One reading.
+/// The fleet and its notification problems, as read from the lock store at one time.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub fleet: Fleet,
-    /// Why messages do not arrive.
+    /// The reasons why notifications cannot be delivered.
     pub problems: Vec<String>,
 }
 
-/// Why there is no reading.
+/// Why the fleet could not be read from the lock store.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum ReadError {
     #[error(transparent)]
     Store(Arc<StoreError>),
-    #[error("no answer within {PATIENCE:?}")]
+    #[error("no response within {}", duration(READ_TIMEOUT, Precision::Exact))]
     Timeout,
 }
 
 type Reading = Result<Arc<Seen>, ReadError>;
 
-/// The read-only side of the store.
+/// Read-only, cached access to the lock store for the web page and the metrics.
 #[derive(Debug)]
 pub struct Viewer {
     store: SlotStore,
@@ -43,7 +49,8 @@ pub struct Viewer {
 }
 
 impl Viewer {
-    /// `outbox` is the hub's own, if it sends messages.
+    /// Creates a viewer. `outbox` is the path of the hub's outbox file, if the hub sends
+    /// notifications.
     #[must_use]
     pub fn new(store: SlotStore, outbox: Option<PathBuf>) -> Self {
         Self { store, outbox, last: Mutex::default() }
@@ -54,9 +61,9 @@ impl Viewer {
         if let Some((_, reading)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
             return reading.clone();
         }
-        // Never two fleets in memory.
+        // Drop the old snapshot first, so that two fleets are never in memory at once.
         *last = None;
-        let reading = match timeout(PATIENCE, Box::pin(self.read())).await {
+        let reading = match timeout(READ_TIMEOUT, Box::pin(self.read())).await {
             Ok(read) => read.map(Arc::new).map_err(|error| ReadError::Store(Arc::new(error))),
             Err(_) => Err(ReadError::Timeout),
         };
@@ -68,7 +75,7 @@ impl Viewer {
         Ok(Seen { fleet: self.store.fleet().await?, problems })
     }
 
-    /// What happened to a machine, with the group of each entry, the newest first.
+    /// Returns the lock history entries of one machine with their group names, newest first.
     pub(super) async fn history(
         &self,
         fleet: &Fleet,
