@@ -1,4 +1,5 @@
-//! One attempt to deliver one message. URLs are secrets, and appear in no error.
+//! Makes single attempts to deliver a notification. Webhook and ping URLs are secrets, so they
+//! never appear in errors.
 
 use std::{
     path::{Path, PathBuf},
@@ -30,16 +31,17 @@ use tokio::{
     time::timeout,
 };
 
-/// For one attempt; well within the lease of an elected sender.
+/// The timeout for one delivery attempt. It is well below the lease time of an elected sender.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why an attempt failed.
+/// Why a delivery attempt failed.
 #[derive(Debug, Default)]
 pub(super) struct Failure {
     pub why: String,
     pub retry_after: Duration,
     status: Option<StatusCode>,
-    /// The server's own words. They may repeat the URL, so only an admin's test shows them.
+    /// The server's response body. It may repeat the secret URL, so it is shown only in an
+    /// administrator's test.
     answer: String,
 }
 
@@ -61,38 +63,38 @@ impl From<FileError> for Failure {
     }
 }
 
-/// What is wrong with a file that the settings name.
+/// A file that the notification settings name is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
     #[error(transparent)]
     Read(#[from] HttpError),
-    /// It should hold a URL.
+    /// The file does not contain exactly one HTTP or HTTPS URL.
     #[error("{} must hold one http:// or https:// URL", .0.display())]
     NoUrl(PathBuf),
-    /// It should hold a template.
+    /// The file does not contain a valid webhook template.
     #[error("{}: {}", .0.display(), .1)]
     Template(PathBuf, #[source] webhook::TemplateError),
 }
 
-/// A test was requested, but there is nowhere to send it.
+/// A test notification was requested, but no transport is configured.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "no way to send is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file"
+    "no notification target is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file"
 )]
 pub struct NotConfigured;
 
-/// Delivers messages. Files are read at each attempt, so a new URL needs no reload.
+/// Delivers notifications through the configured transports. It reads the URL and token files at
+/// each attempt, so changing them needs no reload.
 #[derive(Clone, Debug)]
 pub struct Courier {
-    /// The settings.
+    /// The `[notify]` settings.
     pub notify: Notify,
     /// The socket on which systemd runs `sendmail` for this service, outside its sandbox.
     pub mail_socket: &'static str,
 }
 
 impl Courier {
-    /// Sends a test message from `host` on every way.
+    /// Sends a test notification from `host` through every configured transport.
     pub async fn test(&self, host: &str) -> Result<Vec<Tested>, NotConfigured> {
         let message = Message::test(host, clock::wall());
         let mut tested = Vec::new();
@@ -120,7 +122,8 @@ impl Courier {
         }
     }
 
-    /// Pings the dead man's switch, or its `/fail` if there is an `alarm`.
+    /// Pings the dead man's switch. If `alarm` is not empty, posts it to the switch's `/fail` URL
+    /// instead.
     pub(super) async fn ping(&self, alarm: &str) -> Result<(), Failure> {
         let Some(file) = &self.notify.ping_url_file else { return Ok(()) };
         let mut url = read_url(file)?;
@@ -129,7 +132,8 @@ impl Courier {
         }
         url.set_path(&format!("{}/fail", url.path().trim_end_matches('/')));
         match send(self.client()?.post(url).body(alarm.to_owned())).await {
-            // A switch without /fail goes off because the pings have stopped.
+            // A switch without a `/fail` URL still triggers, because the regular pings have
+            // stopped.
             Err(Failure { status: Some(StatusCode::NOT_FOUND), .. }) => Ok(()),
             sent => sent,
         }
@@ -187,14 +191,14 @@ impl Courier {
     }
 }
 
-/// Fills the webhook template in `file` with a test message, to find its errors.
+/// Validates the webhook template in `file` by rendering a test notification with it.
 pub fn validate_template(file: &Path) -> Result<(), FileError> {
     let template = String::from_utf8_lossy(&http::read(file)?).into_owned();
     let body = webhook::body(&template, &Message::test("", clock::wall()), "");
     body.map(drop).map_err(|error| FileError::Template(file.to_owned(), error))
 }
 
-/// The one URL in `file`.
+/// Reads the single HTTP or HTTPS URL that `file` must contain.
 pub fn read_url(file: &Path) -> Result<Url, FileError> {
     let text = String::from_utf8_lossy(&http::read(file)?).trim().to_owned();
     let good = |url: &Url| {

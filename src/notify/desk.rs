@@ -1,4 +1,5 @@
-//! The right to send, and the outbox that comes with it: in etcd for whoever is elected, otherwise in a file.
+//! The exclusive right to send notifications, and the storage of the outbox. With etcd, one sender
+//! is elected and the outbox is in etcd; with other stores, the outbox is a local file.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use lockkeeper_lock::{
 };
 use tracing::warn;
 
-/// The outbox of the one who sends.
+/// The outbox, held by the one process that currently has the right to send notifications.
 pub(super) struct Desk<'a> {
     pub outbox: Outbox,
     saved: Outbox,
@@ -26,7 +27,7 @@ enum Place<'a> {
 }
 
 impl<'a> Desk<'a> {
-    /// Waits until `name` is the one who sends.
+    /// Waits until `name` has the right to send notifications, then loads the outbox.
     pub(super) async fn take(
         store: &'a SlotStore,
         file: &'a Path,
@@ -41,7 +42,8 @@ impl<'a> Desk<'a> {
         Ok(Self { saved: outbox.clone(), outbox, place })
     }
 
-    /// Whether nobody else will send during the next attempt.
+    /// Extends the lease, and returns whether this process remains the only sender during the next
+    /// delivery attempt.
     pub(super) async fn is_ours(&self) -> Result<bool, StoreError> {
         match self.place {
             Place::Etcd(etcd, term) => Box::pin(etcd.extend(term)).await,
@@ -49,7 +51,8 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// Saves the outbox if it has changed. Messages go out even if that fails: better twice than never.
+    /// Saves the outbox if it has changed. Notifications are sent even if saving fails: a duplicate
+    /// is better than a lost one.
     pub(super) async fn save(&mut self) {
         if self.outbox == self.saved {
             return;
@@ -69,7 +72,8 @@ impl<'a> Desk<'a> {
     }
 }
 
-/// Why messages do not arrive, whoever sends them. `file` is the caller's own outbox, if it is set up to send.
+/// Returns the reasons why notifications cannot be delivered, no matter which process sends them.
+/// `file` is the caller's own outbox file, if the caller is configured to send.
 pub async fn problems(store: &SlotStore, file: Option<&Path>) -> Result<Vec<String>, StoreError> {
     match store {
         SlotStore::Etcd(etcd) if etcd.has_sender().await? => Ok(etcd.outbox().await?.problems()),

@@ -1,4 +1,5 @@
-//! Sends messages. The agent and the hub run the same sender, in a task that nothing waits for.
+//! Delivers notifications by webhook and mail, and pings a dead man's switch. The agent and the hub
+//! run the same sender, in a background task that no update waits for.
 
 mod courier;
 mod desk;

@@ -1,4 +1,5 @@
-//! What the sender reads: the locks often, and all records only when there may be news.
+//! Polls the fleet for the notification sender. It reads the locks often, and all node records only
+//! if a notification may be due.
 
 use std::time::Duration;
 
@@ -10,21 +11,24 @@ use lockkeeper_core::{
 use lockkeeper_lock::{SlotStore, StoreError};
 use tokio::time::Instant;
 
-/// Between two readings of all records while the locks show nothing new.
+/// Interval between reads of all node records while the halts and overdue holders are unchanged.
 const READ_ALL: Duration = Duration::from_secs(300);
 
-/// Remembers what the last look found.
+/// Polls the lock store, and remembers enough of the last poll to detect changes.
 #[derive(Default)]
 pub(super) struct Lookout {
     overdue: Overdue,
-    /// The halts and overdue holders when all was read last, and when to read again anyway.
+    /// The halts and overdue holders at the last full read of the fleet, and when the next full
+    /// read is due regardless.
     read: Option<(Vec<(String, Timestamp)>, Instant)>,
-    /// For a machine that reports on itself: the end of its last cycle, once its group is known to be well.
+    /// For a machine that reports only on itself: the end time of its last rolled-back cycle, set
+    /// once no halt by this machine remains.
     settled: Option<Timestamp>,
 }
 
 impl Lookout {
-    /// The fleet, if it is worth a new judgement.
+    /// Returns the fleet if it should be evaluated again: its halts or overdue holders have
+    /// changed, or a full read is due.
     pub(super) async fn fleet(
         &mut self,
         store: &SlotStore,
@@ -37,15 +41,17 @@ impl Lookout {
         if unchanged.is_some_and(|(_, due)| Instant::now() < *due) {
             return Ok(None);
         }
-        // Records may lag behind the lock, so the next look follows a change up.
+        // Node records may lag behind the lock, so after a change, read everything again at the
+        // next poll.
         let pause = if unchanged.is_some() { READ_ALL } else { Duration::ZERO };
         let fleet = store.fleet().await?;
         self.read = Some((alarms(&fleet.groups, outbox), Instant::now() + pause));
         Ok(Some(fleet))
     }
 
-    /// A client of a FleetLock server that sends nothing reports on itself, and on a halt that it has caused.
-    /// It asks the server only after a failure.
+    /// Returns the one-machine fleet of a client whose FleetLock server sends no notifications.
+    /// Such a client reports on itself and on any halt that it has caused. It skips the request to
+    /// the server while it is idle or queued with no unresolved rollback.
     pub(super) async fn alone(
         &mut self,
         store: &SlotStore,
@@ -74,7 +80,8 @@ fn alarms(views: &Views, outbox: &Outbox) -> Vec<(String, Timestamp)> {
     let mut alarms = Vec::new();
     for (group, view) in views {
         alarms.extend(view.slots.halt.iter().map(|halt| (group.clone(), halt.since)));
-        // A machine that returns may take a new slot at once, and is back when it has given up that one.
+        // A machine that returns may take a new slot at once, and counts as back only when it has
+        // released that slot too.
         let late = view
             .slots
             .holders

@@ -1,4 +1,5 @@
-//! The sender's loop: look, queue what is due, save, deliver, save.
+//! The notification sender's main loop: poll the fleet, queue the due notifications, save the
+//! outbox, deliver, and save again.
 
 use std::{
     collections::BTreeMap,
@@ -19,54 +20,57 @@ use tracing::{debug, info, warn};
 
 use super::{courier::Courier, desk::Desk, lookout::Lookout};
 
-/// Between two looks at the locks.
+/// Interval between two polls of the locks.
 const LOOK: Duration = Duration::from_secs(10);
-/// Between two pings, and the longest pause after a failure.
+/// Interval between pings of the dead man's switch, and the upper limit of the retry back-off.
 const PING: Duration = Duration::from_secs(300);
 
-/// Sends the messages of a machine or a fleet.
+/// The background task that sends the notifications of a machine or a fleet.
 #[derive(Debug)]
 pub struct Sender {
-    /// Where the fleet is.
+    /// The lock store from which the fleet is read.
     pub store: SlotStore,
-    /// How messages go out.
     pub courier: Courier,
-    /// Where the outbox is, unless the store is etcd.
+    /// Path of the outbox file, which is used unless the store is etcd.
     pub file: PathBuf,
-    /// Who sends.
+    /// The name under which this process stands for election as the sender and marks overdue
+    /// holders.
     pub name: String,
 }
 
-/// What a sender knows for as long as it is the one who sends.
+/// The state that a sender keeps for as long as it holds the right to send.
 struct Shift<'a> {
     desk: Desk<'a>,
     lookout: Lookout,
-    /// What the dead man's switch is told; empty if all is well.
+    /// The alarm text for the dead man's switch; empty if the fleet is healthy.
     alarm: String,
-    /// The earliest next attempt on each way, and the failures in a row.
+    /// For each transport, the earliest time of the next attempt and the number of consecutive
+    /// failures.
     pauses: BTreeMap<Way, (Instant, u32)>,
 }
 
 impl Sender {
-    /// Runs until it is dropped. `own` is the fleet of this one machine, for a store that shows no other.
+    /// Runs until the future is dropped. `own_fleet` returns a fleet of only this machine, for
+    /// stores that do not list the other machines.
     pub async fn run(self, own: impl Fn() -> Fleet) -> Infallible {
         if self.courier.notify.ways().is_empty() {
             return std::future::pending().await;
         }
         if matches!(self.store, SlotStore::FleetLock(_)) {
-            // The answer to the first record says whether the hub sends.
+            // Wait for the hub's response to the first node record, which says whether the hub
+            // sends notifications.
             sleep(LOOK).await;
         }
         loop {
             match Desk::take(&self.store, &self.file, &self.name).await {
                 Ok(desk) => Box::pin(self.work(desk, &own)).await,
-                Err(error) => debug!("cannot tell who sends messages: {error}"),
+                Err(error) => debug!("cannot determine which machine sends notifications: {error}"),
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Returns when another sender has taken over.
+    /// Sends notifications until another sender takes over.
     async fn work(&self, desk: Desk<'_>, own: &impl Fn() -> Fleet) {
         let mut shift = Shift {
             desk,
@@ -77,7 +81,7 @@ impl Sender {
         while !matches!(shift.desk.is_ours().await, Ok(false)) {
             let next = sleep(LOOK);
             if let Err(error) = Box::pin(self.round(&mut shift, own)).await {
-                debug!("no messages for now: {error}");
+                debug!("cannot check for due notifications: {error}");
             }
             next.await;
         }
@@ -97,7 +101,8 @@ impl Sender {
         if let Some(mut fleet) = fleet {
             let own = own().machines;
             if matches!(self.store, SlotStore::Local(_)) && !own.is_empty() {
-                // The file of a cloned machine still has the record of the original.
+                // On a cloned machine, the local store still contains the original machine's
+                // record.
                 fleet.machines = own;
             }
             let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
@@ -115,7 +120,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Makes one attempt on `way`, if one is due; whether it was.
+    /// Makes one delivery attempt on `transport` if one is due, and returns whether it did.
     async fn attempt(&self, shift: &mut Shift<'_>, way: Way) -> Result<bool, StoreError> {
         let (due, failures) = shift.pauses.get(&way).copied().unwrap_or((Instant::now(), 0));
         let message = shift.desk.outbox.next(way);
@@ -139,7 +144,7 @@ impl Sender {
                 (if way == Way::Ping { PING } else { Duration::ZERO }, 0)
             }
             Err(failure) => {
-                warn!("the {} failed and will be tried again: {}", way.word(), failure.why);
+                warn!("delivery by {} failed and will be retried: {}", way.word(), failure.why);
                 shift.desk.outbox.failed(way, failure.why, clock::wall());
                 (
                     (LOOK / 2 * (1 << failures.min(6))).min(PING).max(failure.retry_after),
