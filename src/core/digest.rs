@@ -1,14 +1,14 @@
-//! Digests as text.
+//! Helpers for the hexadecimal form of digests.
 
 use std::fmt;
 
-/// Whether a text is a SHA-256: 64 lower-case hex digits.
+/// Returns whether `text` is a SHA-256 digest: 64 lower-case hex digits.
 #[must_use]
 pub fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Lower-case hex of bytes.
+/// Encodes `bytes` as lower-case hex.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     use fmt::Write;

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 
-/// An error and everything that caused it, outermost first, as one line: `a: b: c`. A cause that
-/// the message before it repeats already is left out.
+/// Formats an error and all its sources as one line, outermost first: `a: b: c`. A source is
+/// skipped if the text so far already ends with its message.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();

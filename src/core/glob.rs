@@ -1,12 +1,12 @@
-//! Names with `*` in them.
+//! Minimal glob matching for names in the configuration. The only wildcard is `*`.
 
-/// Whether `name` matches one of `globs` (`*` stands for any text).
+/// Returns whether `name` matches any of `globs`, in which `*` matches any text.
 #[must_use]
 pub fn any_matches(globs: &[String], name: &str) -> bool {
     globs.iter().any(|glob| matches(glob, name))
 }
 
-/// Whether `name` matches `glob` (`*` stands for any text).
+/// Returns whether `name` matches `glob`, in which `*` matches any text.
 #[must_use]
 pub fn matches(glob: &str, name: &str) -> bool {
     let Some((head, rest)) = glob.split_once('*') else { return glob == name };

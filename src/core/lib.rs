@@ -1,10 +1,11 @@
-//! The decisions: pure, total, without clock, I/O or async.
+//! All of lockkeeper's decision logic, as pure and total functions: no clock, no I/O and no async.
 //!
 //! ```text
-//! Event ─► step(state, policy, now, event) ─► state, effects ─► (the outside) ─► Event
+//! Event ─► step(state, policy, now, event) ─► state, effects ─► (agent runs them) ─► Event
 //! ```
 //!
-//! [`cycle::step::step`] and, after every start, [`cycle::resume::resume`] are the only ways to a new [`cycle::state::State`].
+//! The agent's [`cycle::state::State`] changes only through [`cycle::step::step`] and, after each
+//! start, [`cycle::resume::resume`].
 
 pub mod channel;
 pub mod container_images;

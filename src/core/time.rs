@@ -1,4 +1,5 @@
-//! Time as the core sees it: handed in, never read.
+//! The time and boot id types of the core. The core never reads a clock: callers pass in the
+//! current time.
 
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use serde::{Deserialize, Serialize};
 pub struct Mono(pub u64);
 
 impl Mono {
-    /// The instant `delay` later.
+    /// Returns the instant that is `delay` later, saturating on overflow.
     #[must_use]
     pub fn plus(self, delay: Duration) -> Self {
         Self(self.0.saturating_add(millis(delay)))
     }
 
-    /// Time from `earlier` to here; zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is actually later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -29,23 +30,24 @@ fn millis(delay: Duration) -> u64 {
     u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// One instant on both clocks.
+/// One instant, read from both the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Now {
-    /// The wall clock: for windows and for people.
+    /// The wall clock time, used for maintenance windows and for display.
     pub wall: Timestamp,
-    /// The monotonic clock: for delays and deadlines.
+    /// The monotonic time, used for delays and deadlines.
     pub mono: Mono,
 }
 
-/// The kernel's boot id (`/proc/sys/kernel/random/boot_id`), and where soft-reboots have followed,
-/// `+` and how many: another value is the only proof of a reboot.
+/// The kernel's boot id (`/proc/sys/kernel/random/boot_id`), followed by `+N` after N soft-reboots.
+/// A change in this value is the only accepted proof of a reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BootId(pub String);
 
 impl BootId {
-    /// Whether nothing but soft-reboots lies between the two.
+    /// Returns whether both ids belong to the same kernel boot, so that at most soft-reboots
+    /// separate them.
     #[must_use]
     pub fn same_kernel(&self, other: &Self) -> bool {
         self.kernel() == other.kernel()
@@ -56,7 +58,7 @@ impl BootId {
     }
 }
 
-/// Delay before try number `tries` + 1 of something that failed: 1, 2, 4 … 60 seconds.
+/// Returns the exponential back-off delay after `tries` failures: 1, 2, 4 … up to 60 seconds.
 #[must_use]
 pub fn backoff(tries: u32) -> Duration {
     Duration::from_secs(1_u64.checked_shl(tries.saturating_sub(1)).unwrap_or(60).clamp(1, 60))

@@ -1,4 +1,5 @@
-//! Decides how much of a stored state the starting agent may use: a clone must not continue its template's cycle.
+//! Decides how much of the stored state the starting agent may use: a cloned machine must not
+//! continue the cycle of the machine that it was copied from.
 
 use super::{
     identity::{Fingerprint, Identity, Origin, abandoned_cycle},
@@ -9,32 +10,32 @@ use crate::time::{BootId, Now};
 /// The facts that the agent observes when it starts.
 #[derive(Clone, Debug)]
 pub struct Startup {
-    /// This machine.
     pub fingerprint: Fingerprint,
-    /// The running boot.
+    /// The id of the current boot.
     pub boot: BootId,
-    /// A new random text.
+    /// A fresh random string, for use as a nonce or an installation id.
     pub random: String,
-    /// cloud-init has set this machine up.
+    /// Whether cloud-init provisioned this machine.
     pub cloud_instance: bool,
-    /// The machine shares its lock with others.
+    /// Whether this machine shares its reboot lock with other machines.
     pub in_fleet: bool,
-    /// The time.
     pub now: Now,
 }
 
-/// Which machine wrote `state`. `None` for a state of version 0.1, which does not say.
+/// Determines which machine wrote `state`. Returns `None` for a state written by version 0.1, which
+/// stored no identity.
 #[must_use]
 pub fn origin(state: &State, fingerprint: &Fingerprint, boot: &BootId) -> Option<Origin> {
     let recorded = &state.identity.as_ref()?.fingerprint;
-    // A copied disk has to boot, and so has another boot id.
+    // A clone has to boot its copy of the disk, so an unchanged boot id rules out a clone.
     if state.boot_id.same_kernel(boot) && recorded.node == fingerprint.node {
         return Some(Origin::ThisMachine);
     }
     Some(recorded.origin(fingerprint))
 }
 
-/// The state to resume from, given the `stored` one.
+/// Returns the state that the starting agent resumes from: the `stored` state, or a new one if
+/// there is none or the disk was cloned.
 #[must_use]
 pub fn adopt(stored: Option<State>, startup: &Startup) -> State {
     let Some(mut state) = stored else { return new_state(startup, startup.cloud_instance) };
@@ -49,7 +50,8 @@ pub fn adopt(stored: Option<State>, startup: &Startup) -> State {
         state.outage.take_if(|_| identity.is_provisioning(startup.now.wall));
         identity.provisioned = None;
     }
-    // The template may still be waiting under this nonce, or hold a slot by now.
+    // This may be a clone, and the original machine may still be queued or hold a slot under the
+    // stored nonce. Switch to a new nonce.
     if origin == Some(Origin::Unproven)
         && matches!(state.phase, Phase::Queued { .. } | Phase::Leaving)
     {
@@ -60,14 +62,15 @@ pub fn adopt(stored: Option<State>, startup: &Startup) -> State {
     State { identity: Some(identity), ..state }
 }
 
-/// Whether the step from `before` to `after` begins a request for a slot, which needs [`renew_nonce`].
+/// Returns whether the step from `before` to `after` starts a new slot request. The caller must
+/// then call [`renew_nonce`].
 #[must_use]
 pub fn joins_queue(before: &State, after: &State) -> bool {
     let is_queued = |state: &State| matches!(state.phase, Phase::Queued { .. });
     !is_queued(before) && is_queued(after)
 }
 
-/// Gives a request for a slot a nonce that no earlier copy of the disk has.
+/// Assigns a fresh nonce to a slot request, so that no earlier clone of this disk shares it.
 pub fn renew_nonce(state: &mut State, nonce: String, fingerprint: Fingerprint) {
     state.nonce.clone_from(&nonce);
     state.identity.get_or_insert_default().note_request(nonce, fingerprint);
@@ -89,7 +92,8 @@ fn new_state(startup: &Startup, provisioned: bool) -> State {
     }
 }
 
-/// A clone starts like a new installation, but keeps what is true of the disk.
+/// Builds the state of a cloned machine: a new installation that inherits the denied plans and a
+/// half-installed plan, because those describe the copied disk.
 fn state_of_clone(template: State, startup: &Startup) -> State {
     let mut state = new_state(startup, true);
     if let (Some(own), Some(copied)) = (&mut state.identity, &template.identity)

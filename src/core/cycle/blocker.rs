@@ -1,4 +1,5 @@
-//! What an admin does not want to be disturbed: a *yes* keeps a cycle from going on.
+//! Blockers are conditions that keep a cycle from starting, such as logged-in users or firing
+//! alerts. The agent probes for them before it queues, and again when it holds the lock slot.
 
 use std::time::Duration;
 
@@ -10,36 +11,38 @@ use super::{
 };
 use crate::workloads::health::Evidence;
 
-/// How long after a boot the clock is given to synchronise.
+/// How long after boot a cycle waits for the system clock to synchronise.
 pub const CLOCK_WAIT: Duration = Duration::from_secs(600);
 
-/// What kind of blocker.
+/// A condition that can keep a cycle from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Somebody is logged in. A reboot that was asked for with "now" does not wait for them.
+    /// A user is logged in. Ignored for cycles that were requested with `--now`.
     Users,
-    /// A unit of `blockers.units` runs.
+    /// A systemd unit listed in `blockers.units` is running.
     Units,
-    /// Alerts fire.
+    /// Monitoring alerts are firing.
     Alerts,
     /// The machine runs on battery.
     Power,
-    /// The clock may not have been set yet.
+    /// The system clock is not synchronised yet after boot.
     Clock,
-    /// What is staged would be refused.
+    /// The executor would refuse to install the staged plan.
     Plan,
-    /// The requested rollback would be refused.
+    /// The executor would refuse the requested rollback.
     Rollback,
-    /// A job or a deployment is at work, or something is still starting.
+    /// A job or a deployment is running, or a service is still starting.
     Work,
-    /// Somebody tries an image by hand: a reboot would start it, or leave it.
+    /// An administrator is trying out a system image manually. A reboot would boot or abandon that
+    /// image.
     Trial,
-    /// Somebody installs or removes packages.
+    /// Another process is installing or removing packages.
     PackagesAtWork,
-    /// Packages are half installed. An update finishes that before it begins.
+    /// Some packages are half installed. An update completes them before it installs anything else.
     PackagesBroken,
-    /// Somebody has just changed packages, and may go on. Who asks for a reboot does not wait for that.
+    /// Packages were changed moments ago, and more changes may follow. Ignored for reboots that an
+    /// administrator requested.
     PackagesChanged,
 }
 
@@ -51,7 +54,7 @@ impl Kind {
             Self::Alerts => Verdict::new(Word::AlertsFiring, text),
             Self::Work => Verdict::new(Word::AtWork, text),
             Self::Plan => {
-                Verdict::new(Word::PlanRefused, format!("what is staged is not installed: {text}"))
+                Verdict::new(Word::PlanRefused, format!("the staged update cannot be installed: {text}"))
             }
             Self::Rollback => {
                 Verdict::new(Word::RollbackRefused, format!("cannot roll back: {text}"))
@@ -64,10 +67,10 @@ impl Kind {
                 Verdict::new(Word::PackagesAtWork, text)
             }
             Self::PackagesBroken => {
-                Verdict::new(Word::PackagesBroken, format!("no reboot is made: {text}"))
+                Verdict::new(Word::PackagesBroken, format!("the reboot is blocked: {text}"))
             }
             Self::PackagesChanged => {
-                let text = format!("{text}: a reboot waits until five minutes after that");
+                let text = format!("{text}: the reboot waits until packages have been unchanged for five minutes");
                 Verdict::new(Word::PackagesChanged, text)
             }
         }
@@ -76,34 +79,34 @@ impl Kind {
     fn is_unknown(self, why: &str) -> Verdict {
         let what = match self {
             Self::Users => "who is logged in",
-            Self::Units => "which units run",
-            Self::Alerts => "which alerts fire",
-            Self::Work => "what is at work",
-            Self::Plan => "whether what is staged may be installed",
+            Self::Units => "which units are running",
+            Self::Alerts => "which alerts are firing",
+            Self::Work => "whether jobs or deployments are running",
+            Self::Plan => "whether the staged update can be installed",
             Self::Rollback => "whether the update can be rolled back",
-            Self::Clock => "whether the clock is right",
-            Self::Trial => "whether an image is tried by hand",
+            Self::Clock => "whether the clock is synchronised",
+            Self::Trial => "whether an image is being tried manually",
             Self::Power => "whether the machine runs on battery",
             Self::PackagesAtWork | Self::PackagesBroken | Self::PackagesChanged => {
                 "whether packages are being installed"
             }
         };
-        Verdict::new(Word::ProbeUnknown, format!("{what} cannot be determined: {why}"))
+        Verdict::new(Word::ProbeUnknown, format!("cannot determine {what}: {why}"))
     }
 }
 
-/// One look at one kind of blocker.
+/// The result of probing for one kind of blocker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Blocker {
-    /// Which.
     pub kind: Kind,
-    /// *Yes* = it blocks; each reason is a sentence.
+    /// `Yes` means that the cycle is blocked, with one sentence per reason.
     pub evidence: Evidence,
 }
 
 impl Blocker {
-    /// Without a battery, a clock starts at the time of the last shutdown, which may lie in a window. The wait
-    /// has an end, because some machines never synchronise their clock.
+    /// Returns the clock blocker. A machine without an RTC battery boots with the time of its last
+    /// shutdown, which may fall inside a maintenance window. The wait is bounded, because some
+    /// machines never synchronise their clock.
     #[must_use]
     pub fn clock(uptime: Duration, synchronised: bool) -> Self {
         let why = "the clock is not synchronised yet, so the schedule cannot be trusted; waiting until it \
@@ -113,13 +116,12 @@ impl Blocker {
         Self::new(Kind::Clock, if doubtful { Evidence::Yes { reasons } } else { Evidence::No })
     }
 
-    /// What was seen of one kind.
     #[must_use]
     pub fn new(kind: Kind, evidence: Evidence) -> Self {
         Self { kind, evidence }
     }
 
-    /// The executor's reasons, if it would certainly refuse what is staged.
+    /// Returns the executor's reasons if it would definitely refuse the staged plan.
     #[must_use]
     pub(crate) fn refuses_plan(&self) -> Option<&[String]> {
         match (&self.evidence, self.kind) {
@@ -129,7 +131,8 @@ impl Blocker {
     }
 }
 
-/// The executor's reasons against the requested rollback. While a package manager is running, a refusal proves nothing.
+/// Returns the executor's reasons for refusing the requested rollback. Returns `None` while a
+/// package manager may be running, because the refusal may then be temporary.
 #[must_use]
 pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<&[String]> {
     let of = |kind| blockers.iter().filter(move |blocker| blocker.kind == kind);
@@ -142,17 +145,15 @@ pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<&[String]> {
     })
 }
 
-/// May a job go on, by these? Unknown is a no.
-///
-/// # Errors
-/// The verdict of the first that forbids it.
+/// Checks that none of `blockers` stops `job`, and otherwise fails with the verdict of the first
+/// one that does. A blocker that could not be determined also stops the job.
 pub fn clear(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
     let counts = |blocker: &&Blocker| match blocker.kind {
-        // Who asks for a reboot now is usually logged in.
+        // An administrator who requests an immediate reboot is usually logged in.
         Kind::Users => !job.now,
-        // It matters only for the window.
+        // The clock matters only for maintenance windows, which an immediate job ignores.
         Kind::Clock => !job.now,
-        // These forbid a reboot, and the command may be their cure.
+        // These two only forbid a reboot, and the administrator's command may be meant to fix them.
         Kind::PackagesBroken | Kind::PackagesChanged if job.caller().is_some() => false,
         Kind::PackagesBroken => job.plan.is_none() || job.at_boot,
         Kind::PackagesChanged => job.plan.is_none() && !job.always_reboot,

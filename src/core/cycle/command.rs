@@ -1,45 +1,46 @@
-//! An admin's command that is to run in this machine's turn (`rebootctl run`).
+//! Types for `rebootctl run`, which runs an administrator's command while this machine holds a lock
+//! slot.
 //!
 //! The agent never sees or starts the command. It drains the machine, and waits while the caller runs it.
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies one `rebootctl run` for as long as it lives.
+/// Identifies one `rebootctl run` process for its lifetime.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Caller(pub String);
 
-/// A command that waits for its turn, or runs.
+/// A `rebootctl run` command that is waiting for a lock slot, or is running.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Command {
-    /// Who runs it.
     pub caller: Caller,
-    /// What the fleet is told about it.
+    /// The description of the command that is published to the rest of the fleet.
     pub reason: String,
 }
 
-/// What the agent hears about a command.
+/// An event in the life of a `rebootctl run` command, as reported to the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum News {
-    /// Somebody wants to run one.
+    /// A caller requests a lock slot in order to run a command.
     Asked(Command),
-    /// It has ended, or will not be started.
+    /// The caller's command has ended, or will not be started.
     Ended(Caller),
-    /// The caller has gone without a word. Its command may outlive it.
+    /// The caller disconnected without reporting the end of its command, which may still be
+    /// running.
     Gone(Caller),
 }
 
-/// How far a caller's turn has come.
+/// The progress of a `rebootctl run` request, which the caller polls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Turn {
-    /// The machine has no slot yet, or is not drained.
+    /// The machine has no lock slot yet, or is not drained yet.
     Waiting,
-    /// The command may run.
+    /// The machine is drained, and the caller may run its command.
     Go,
-    /// The machine is on its rollback into service.
+    /// The machine is returning to service.
     Ending,
-    /// The machine is not healthy, and keeps the slot.
+    /// The machine is unhealthy after the command, and keeps its lock slot.
     Failed,
-    /// No slot is held or wanted for this caller.
+    /// No lock slot is held or requested for this caller.
     Over,
 }

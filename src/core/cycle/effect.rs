@@ -1,75 +1,82 @@
-//! Orders to the outside. Each is idempotent: after a crash it is simply given again.
+//! Effects are the side effects that the state machine asks the agent to run. Each is idempotent,
+//! so the agent simply runs it again after a crash.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{lock::semaphore::Halt, packages::plan::PlanId, time::BootId};
 
-/// Number of one order; its completion carries the same number.
+/// The sequence number of an effect. The `Event::Done` that completes the effect carries the same
+/// number.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 pub struct EffectId(pub u64);
 
-/// One order.
+/// A side effect for the agent to run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Ask the channel what this node should run, and whether a reboot is pending.
+    /// Check for available updates, and for a pending reboot.
     Check,
-    /// Download and verify a plan.
+    /// Download and verify the packages or the image of a plan.
     Stage(PlanId),
-    /// Look for what forbids a disturbance now: inhibitors, etcd's quorum, hooks.
+    /// Check whether anything forbids taking the machine down now: shutdown inhibitors, etcd's
+    /// quorum, blockers and hooks.
     Probe,
-    /// As `Probe`, with the slot held. If nothing blocks the cycle, also cancel the executor's downloads, and then
-    /// confirm that none of them has replaced the staged plan.
+    /// Repeat the `Probe` while holding the lock slot. If nothing blocks the cycle, also cancel the
+    /// executor's downloads, and then confirm that none of them has replaced the staged plan.
     Preflight,
-    /// Queue for a slot and wait for the turn. Runs until granted, or until `LeaveQueue` replaces it.
+    /// Join the queue and wait for a lock slot. Runs until the slot is granted, or until
+    /// `LeaveQueue` replaces this effect.
     AcquireSlot {
-        /// Why this node wants to be down.
+        /// Why this node needs to go out of service.
         reason: String,
-        /// The plan it wants to apply.
+        /// The plan that this node will install, if any.
         release: Option<PlanId>,
     },
-    /// Take the ticket back; tells whether a slot turns out to be held.
+    /// Remove this node's ticket from the queue, and report whether a lock slot was granted in the
+    /// meantime.
     LeaveQueue,
-    /// Publish "draining", wait as configured, run the hooks that drain the node.
+    /// Publish the "draining" status, wait for the configured delay, and run the drain hooks.
     Drain,
-    /// Write down what is running.
+    /// Record which workloads are running, so that they can be restored and verified later.
     Record,
-    /// Install exactly what was staged.
+    /// Install exactly the staged packages.
     Apply(PlanId),
-    /// Go back from a plan to exactly what was installed before.
+    /// Roll back a plan to exactly the packages that were installed before it.
     Undo(PlanId),
-    /// Is a reboot needed?
+    /// Determine whether the machine needs a reboot.
     ReadEvidence,
-    /// The same, after what others have left half installed is finished as far as it goes.
+    /// Complete half-installed packages as far as possible, then determine whether the machine
+    /// needs a reboot.
     Repair,
-    /// Run the hooks for it, and reboot, if this boot is still the running one.
+    /// Run the `pre-reboot` hooks and reboot, unless the given boot has already ended.
     Reboot(BootId),
-    /// The same, into a boot that installs exactly what was staged and then reboots.
+    /// Like `Reboot`, but the next boot installs the staged plan offline and then reboots again.
     ApplyAtBoot {
-        /// The boot to leave.
+        /// The id of the boot that the reboot ends.
         boot: BootId,
-        /// What to install.
         plan: PlanId,
     },
-    /// What has come of a plan that a boot was to install; what was cut off there is finished.
+    /// Fetch the result of an installation during boot, and complete the installation if it was
+    /// interrupted.
     Finish(PlanId),
-    /// Start what was running and is not.
+    /// Start the recorded workloads that are no longer running.
     Restore,
-    /// Compare the node with the record, and with the plan.
+    /// Check the node's health against the workload record, and its installed versions against the
+    /// plan.
     Verify(Option<PlanId>),
-    /// The node is good: forget stage and record.
+    /// Confirm the update as successful, and delete the staged files and the workload record.
     Confirm(Option<PlanId>),
-    /// Run the hooks that put the node back into service, if it was drained.
+    /// Run the hooks that put the node back into service, if the node was drained.
     Undrain,
-    /// Publish "in service" and give the slot back.
+    /// Publish the "in service" status and release the lock slot.
     Release,
-    /// Stop the group.
+    /// Halt the lock group, so that no other node starts an update.
     Halt(Halt),
 }
 
 impl Effect {
-    /// Stable word for logs and tests.
+    /// Returns the effect's stable name, for logs and tests.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {

@@ -1,4 +1,5 @@
-//! Facts from the outside.
+//! The inputs of the state machine: timer ticks, administrators' requests, observations, and the
+//! outcomes of effects.
 
 use std::time::Duration;
 
@@ -18,154 +19,157 @@ use crate::{
     workloads::health::{Awaited, Evidence, HealthReport},
 };
 
-/// One fact.
+/// An input to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// Time has passed.
+    /// A timer fired. The step only re-evaluates deadlines and maintenance windows.
     Tick,
-    /// The policy was replaced.
+    /// The configuration was reloaded, and the policy has been replaced.
     PolicyChanged,
-    /// The lock store was looked at, or could not be.
+    /// A snapshot of the lock store, or the error from reading it.
     Store(Result<Views, String>),
-    /// An admin asks for something.
+    /// An administrator requests a check, a reboot, an installation or a cancellation.
     Ask(Ask),
-    /// An admin lets a plan that failed be tried again.
+    /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
     /// An administrator requests the rollback of the last confirmed update.
     RollBack(RollbackRequest),
-    /// Somebody takes this machine as it is.
+    /// An administrator accepts the machine's current state despite failures (`rebootctl accept`).
     Accept(Accepted),
-    /// News of an admin's command.
+    /// A `rebootctl run` command was requested or has ended, or its caller disconnected.
     Command(News),
-    /// What is not finished in the packages was looked at.
+    /// The result of a scan for running package managers and half-installed packages.
     Packages(Unfinished),
-    /// An effect ended.
+    /// An effect has completed.
     Done {
-        /// Which.
         id: EffectId,
-        /// How.
         outcome: Outcome,
     },
 }
 
-/// What an admin can ask.
+/// A request that an administrator makes through `rebootctl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ask {
-    /// Check (and stage what is found) now.
+    /// Check for updates now, and stage any that are found.
     Check,
-    /// Run the cycle with a reboot; `now`: without waiting for a window.
+    /// Run a cycle that includes a reboot.
     Reboot {
-        /// Outside the windows too.
+        /// Do not wait for a maintenance window.
         now: bool,
     },
-    /// The same without any update, to see what survives a reboot.
+    /// Reboot without installing anything, to test whether all workloads come back.
     Rehearse {
-        /// Outside the windows too.
+        /// Do not wait for a maintenance window.
         now: bool,
     },
-    /// Install what is staged now, also outside the windows, and reboot only if that is needed.
+    /// Install the staged plan without waiting for a maintenance window, and reboot only if needed.
     Apply,
-    /// Forget an earlier `Reboot`, `Apply` or rollback, as long as nothing was disturbed.
+    /// Cancel a requested reboot, installation or rollback, provided that it has not changed the
+    /// machine yet.
     Cancel,
 }
 
-/// What a release channel has to say of when to look at it again.
+/// A release channel's hints for scheduling the next update check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Again {
-    /// How long to wait, instead of the configured interval.
+    /// A delay that overrides the configured check interval.
     pub wait: Option<Duration>,
-    /// When its answer is to become another one.
+    /// When the release that the channel offers to this node is expected to change.
     pub at: Option<Timestamp>,
-    /// It could not be looked at: what was seen before has answered.
+    /// The channel could not be fetched, so the check used the previously fetched data.
     #[serde(default)]
-    pub unseen: bool,
+    #[serde(rename = "unseen")] pub unseen: bool,
 }
 
-/// How an effect ended.
+/// The result of an effect. Each variant's comment names the effects that can produce it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// `Check` got an answer.
+    /// `Check` succeeded.
     Checked {
-        /// What to install, if anything.
+        /// The update to install, or `None` if there is none.
         plan: Option<Plan>,
-        /// What has a newer version and is left as it is.
+        /// Packages that have a newer version but are not being upgraded.
         kept_back: Vec<KeptBack>,
-        /// Is a reboot pending?
+        /// Whether a reboot is already pending.
         reboot: Evidence,
-        /// The rules that the packages were chosen by ([`super::policy::Policy::choice`]).
+        /// Identifies the package selection rules that produced the plan
+        /// ([`super::policy::Policy::selection_rules_id`]).
         choice: String,
-        /// When to look again.
         again: Again,
     },
-    /// `Stage` is complete.
+    /// `Stage` has downloaded and verified the plan.
     Staged,
-    /// `Check`, `Stage`: not over this connection, which is metered; why it is taken for that.
+    /// `Check` or `Stage` was postponed because the network connection is metered. The text says
+    /// why it counts as metered.
     Metered(String),
-    /// `Probe` or `Preflight` looked.
+    /// `Probe` or `Preflight` has finished checking for blockers.
     Probed {
-        /// *Yes* = somebody inhibits shutdown.
+        /// `Yes` if a process holds a shutdown inhibitor.
         inhibitors: Evidence,
-        /// *Yes* = without this machine etcd's quorum would be at risk.
+        /// `Yes` if taking this machine down would put etcd's quorum at risk.
         quorum: Evidence,
-        /// What else is not to be disturbed.
+        /// The results for all other kinds of blocker.
         blockers: Vec<Blocker>,
     },
-    /// `AcquireSlot` got one.
+    /// `AcquireSlot` has obtained a lock slot.
     SlotGranted,
-    /// `LeaveQueue` is done.
+    /// `LeaveQueue` has removed this node from the queue.
     LeftQueue {
-        /// A slot had been granted before the ticket could be taken back.
+        /// A lock slot was granted before the ticket could be removed from the queue.
         held: bool,
     },
-    /// `Drain` is complete.
+    /// `Drain` has taken the node out of service.
     Drained,
-    /// `Record` is durable.
+    /// `Record` has written the workload record to disk.
     Recorded,
-    /// `Apply`, `Finish`: every package is installed and configured.
+    /// `Apply` or `FinishApplyAtBoot` succeeded: every package is installed and configured.
     Applied,
-    /// `Apply`, `Finish`: nothing was changed. `ApplyAtBoot`: nor is a reboot under way because of it.
+    /// The installation was refused, and nothing was changed. After `ApplyAtBoot`, it also means
+    /// that the request has started no reboot.
     ApplyRefused(String),
-    /// `Apply`, `Finish`: the system was changed, or may have been, and the plan is not complete.
+    /// The installation did not complete, and may have changed the system.
     ApplyFailed(String),
-    /// The same, and only packages are to blame that are left out from now on.
+    /// Like `ApplyFailed`, but the failure is confined to specific packages, which future plans
+    /// leave out.
     PackagesFailed(String),
-    /// `Undo`: the node has exactly the packages it had before.
+    /// `RollBack` succeeded: the node has exactly the packages it had before the update.
     Undone {
         /// A summary of the rollback's notes, such as files that it left in place.
         notes: Option<String>,
     },
-    /// `Undo` changed nothing: there is no rollback.
+    /// `RollBack` changed nothing, because the plan cannot be rolled back.
     UndoImpossible(String),
-    /// `Undo` changed, or may have changed, the system, and is not complete.
+    /// `RollBack` did not complete, and may have changed the system.
     UndoFailed(String),
-    /// `ReadEvidence` looked.
+    /// `ReadRebootEvidence` or `Repair` has determined whether a reboot is needed.
     EvidenceRead(Evidence),
-    /// `Reboot`, `ApplyAtBoot`: accepted, it happens now or later.
+    /// The reboot request was accepted. The reboot may happen immediately or later.
     RebootAccepted,
-    /// `Reboot`, `ApplyAtBoot`: refused, none is under way because of this request.
+    /// The reboot request was refused, so this request will not cause a reboot.
     RebootRefused(String),
-    /// `Restore` is done; these had to be started.
+    /// `Restore` has finished. Lists the workloads that it had to start.
     Restored(Vec<String>),
-    /// `Verify` looked.
+    /// `Verify` has checked the node's health.
     Verified(HealthReport),
-    /// `Undo`, `Reboot`, `ApplyAtBoot`: not begun, since it would interrupt what is still starting.
+    /// A rollback or reboot was postponed, because it would interrupt these workloads, which are
+    /// still starting.
     Awaited(Vec<Awaited>),
-    /// `Confirm` is done.
     Confirmed,
-    /// `Undrain` is done: the node is in service again.
+    /// `Undrain` has put the node back into service.
     Undrained,
-    /// `Release` is done: no slot is held.
+    /// `Release` has finished: the node holds no lock slot.
     Released,
-    /// `Halt` is published.
+    /// `Halt` has written the halt to the lock store.
     Halted,
-    /// `Probe`, `Drain`, `Reboot`, `ApplyAtBoot`: a hook that has a say said no. Nothing was disturbed.
+    /// A hook vetoed the probe, the drain or the reboot. The vetoed step has not disrupted the
+    /// machine.
     HookFailed(String),
-    /// The effect could not be done, or its result is not known.
+    /// The effect failed, or its result is unknown.
     Failed(String),
 }
 
 impl Outcome {
-    /// Stable word for logs and tests.
+    /// Returns the outcome's stable name, for logs and tests.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {

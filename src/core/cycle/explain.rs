@@ -1,5 +1,5 @@
-//! Why is this machine (not) being updated or rebooted? The one source for CLI, D-Bus and
-//! journal.
+//! Turns the agent's state into verdicts that say why this machine is, or is not, being updated or
+//! rebooted. The CLI, D-Bus and the journal all get their explanation from here.
 
 use std::time::Duration;
 
@@ -22,21 +22,22 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// At most so many packages are named in a sentence.
+/// The most packages that one verdict lists by name.
 const NAMED: usize = 5;
 
-/// The answer.
+/// Why the agent is acting or waiting, as `rebootctl explain` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The one thing that decides now.
+    /// The main reason for the agent's current behaviour.
     pub verdict: Verdict,
-    /// What else an admin should know (a failing check, a denied plan, …).
+    /// Additional verdicts that an administrator should know about, such as a failing check or a
+    /// denied plan.
     pub also: Vec<Verdict>,
 }
 
 impl Explanation {
-    /// Adds what is known apart from the state. A machine with a silent canary or a broken source is
-    /// not up to date.
+    /// Adds a verdict that does not derive from the agent's state. Canaries that stopped reporting,
+    /// or a broken package source, replace an `up-to-date` verdict, which would be misleading.
     pub fn add(&mut self, note: Verdict) {
         let up_to_date = self.verdict.is(Word::UpToDate);
         let idle = up_to_date || self.verdict.is(Word::CanaryWaits);
@@ -48,7 +49,7 @@ impl Explanation {
     }
 }
 
-/// Explains `state`. Every wait has a reason: there is always a verdict.
+/// Explains what the agent is doing or waiting for. Every state yields a verdict.
 #[must_use]
 pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
     let verdict = verdict(state, policy, now);
@@ -97,51 +98,51 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     match &state.phase {
         Phase::Steady => idle(state, policy, now),
         Phase::Probing { job } => {
-            doing(Word::Probing, format!("looking for blockers before {}", what(job)))
+            doing(Word::Probing, format!("checking for blockers before {}", what(job)))
         }
         Phase::Queued { job } => queued(state, policy, job, at),
-        Phase::Leaving => doing(Word::Leaving, "taking the ticket out of the queue".to_owned()),
+        Phase::Leaving => doing(Word::Leaving, "leaving the queue for a slot".to_owned()),
         Phase::Preflight { job } => doing(
             Word::Preflight,
-            format!("the slot is held; looking once more before {}", what(job)),
+            format!("holding a slot; checking for blockers again before {}", what(job)),
         ),
         Phase::Draining { job } => doing(Word::Draining, format!("draining before {}", what(job))),
         Phase::Recording { .. } => {
-            doing(Word::Recording, "writing down what is running".to_owned())
+            doing(Word::Recording, "recording which workloads are running".to_owned())
         }
         Phase::Running { job } if state.command.is_some() => {
-            doing(Word::Running, format!("waiting for the end of {}", what(job)))
+            doing(Word::Running, format!("waiting for {} to finish", what(job)))
         }
         Phase::Running { job } => doing(
             Word::CommandLost,
             format!(
-                "`rebootctl run` has gone, and {} may still be running; the slot is kept until \
-                 `rebootctl cancel` or a reboot",
+                "`rebootctl run` has disconnected, and {} may still be running; the slot is kept until you run \
+                    `rebootctl cancel` or the machine reboots",
                 what(job)
             ),
         ),
         Phase::Applying { job, .. } if job.is_image() => {
-            doing(Word::Applying, format!("seeing whether the machine runs {}", what(job)))
+            doing(Word::Applying, format!("checking whether the machine has booted into {}", what(job)))
         }
         Phase::Applying { job, .. } => doing(Word::Applying, format!("installing {}", what(job))),
         Phase::Deciding { .. } => {
-            doing(Word::Deciding, "reading whether a reboot is needed".to_owned())
+            doing(Word::Deciding, "checking whether a reboot is needed".to_owned())
         }
         Phase::Rebooting { reasons, requests, .. } => doing(
             Word::Rebooting,
-            format!("rebooting because of {} (request {requests})", reasons.join(", ")),
+            format!("rebooting (attempt {requests}): {}", reasons.join(", ")),
         ),
         Phase::Restoring { .. } => {
-            doing(Word::Restoring, "starting what was running before".to_owned())
+            doing(Word::Restoring, "starting the workloads that were running before".to_owned())
         }
         Phase::Verifying { failing, healthy_since: None, .. } if !failing.is_empty() => {
             doing(Word::NotHealthy, format!("not healthy yet: {}", failing.join("; ")))
         }
         Phase::Verifying { .. } => {
-            doing(Word::Verifying, "healthy so far; watching until it has settled".to_owned())
+            doing(Word::Verifying, "healthy so far; waiting to see that the machine stays healthy".to_owned())
         }
         Phase::Confirming { .. } => {
-            doing(Word::Confirming, "making the new state the good one".to_owned())
+            doing(Word::Confirming, "confirming the machine's new state and cleaning up".to_owned())
         }
         Phase::Returning { .. } => {
             doing(Word::Returning, "putting the node back into service".to_owned())
@@ -154,9 +155,9 @@ fn verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         }
         Phase::Releasing { .. } => match &state.task {
             Task::Later { error, .. } if !error.is_empty() => {
-                doing(Word::Releasing, format!("the slot is not given back yet: {error}"))
+                doing(Word::Releasing, format!("cannot release the slot yet: {error}"))
             }
-            _ => doing(Word::Releasing, "giving the slot back".to_owned()),
+            _ => doing(Word::Releasing, "releasing the slot".to_owned()),
         },
         Phase::Failed { job, reason, halted, .. } => {
             doing(Word::Failed, failed(job, reason, *halted))
@@ -169,31 +170,32 @@ fn failed(job: &Job, reason: &str, halted: bool) -> String {
         Purpose::Rollback => "the rollback failed",
         _ if job.plan.is_some() => "the update failed",
         Purpose::Command(_) => "this machine is not healthy after a command",
-        Purpose::Rehearsal => "the rehearsal shows what does not survive a reboot",
+        Purpose::Rehearsal => "this machine is not healthy after the reboot rehearsal",
         Purpose::Update | Purpose::Image => "this machine is not healthy after a reboot",
     };
     let group = if halted { "is halted" } else { "is being halted" };
     format!(
-        "{what}: {reason}; the slot is kept and the group {group} (repair this machine, then `rebootctl \
-         resume`; or take it as it is: `rebootctl accept`)"
+        "{what}: {reason}; the slot is kept and the group {group} (repair this machine and run `rebootctl \
+            resume`, or run `rebootctl accept` to keep it as it is)"
     )
 }
 
-/// What a person has decided, or has asked to see, in the last cycle.
+/// Reports that the last cycle was a successful reboot rehearsal, or that an administrator accepted
+/// its failures.
 fn last(state: &State) -> Option<Verdict> {
     let last = state.last.as_ref()?;
     if last.rehearsal {
-        let text = "a reboot was rehearsed, and everything that ran before it came back";
+        let text = "the reboot rehearsal succeeded: everything that was running before it came back";
         return Some(Verdict::new(Word::Rehearsed, text).since(last.at));
     }
     let accepted = last.accepted.as_ref()?;
     let why = if accepted.why.is_empty() { String::new() } else { format!(" ({})", accepted.why) };
     let text =
-        format!("{} took this machine as it was{why}: {}", accepted.by, accepted.what.join("; "));
+        format!("{} accepted this machine despite failures{why}: {}", accepted.by, accepted.what.join("; "));
     Some(Verdict::new(Word::Accepted, text).since(accepted.at))
 }
 
-/// Shown for a week, or until the next rollback.
+/// Returns the notes of the last rollback. They are shown for a week, or until the next rollback.
 fn rollback_notes(state: &State, now: Now) -> Option<Verdict> {
     let is_recent = |since| now.wall.duration_since(since).as_hours() < 7 * 24;
     state.rollback_notes.clone().filter(|notes| notes.since.is_some_and(is_recent))
@@ -204,12 +206,12 @@ fn down_without_slot(state: &State, policy: &Policy, now: Now) -> Option<Verdict
     Some(Verdict::new(Word::DownWithoutSlot, outage::sentence(&policy.name, back)).since(back))
 }
 
-/// A newer version that a failed machine waits to try.
+/// Reports that a failed machine has staged another update, which may fix the failure.
 fn cure(state: &State, policy: &Policy) -> Option<Verdict> {
     let Phase::Failed { job, .. } = &state.phase else { return None };
     let next = gate::cure(state, policy, job)?;
     let text = format!(
-        "another update is staged and may be the cure ({}): it is installed after `rebootctl resume`",
+        "another update is staged and may fix the failure ({}): run `rebootctl resume` to install it",
         next.reason
     );
     Some(Verdict::new(Word::CureStaged, text))
@@ -234,8 +236,8 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
         SupplyTask::Idle => {}
     }
     if state.staged.as_ref().is_some_and(|staged| staged.choice != policy.choice) {
-        let text = "what is staged was chosen by other rules ([packages], [canary]) than those in \
-                    force, and is not installed; the next check replaces it";
+        let text = "the staged update will not be installed, because it was selected under different [packages] or \
+            [canary] settings; the next check replaces it";
         return Verdict::new(Word::RulesChanged, text);
     }
     if let Some(problem) = &state.supply.problem {
@@ -272,14 +274,14 @@ fn idle(state: &State, policy: &Policy, now: Now) -> Verdict {
         return behind;
     }
     match state.supply.last_ok {
-        // What there is to say about a reboot stands beside it.
+        // A separate verdict covers the reboot, so do not claim that none is pending.
         Some(at) if useless_reboot(state).is_some() || reboot_unknown(state).is_some() => {
             Verdict::new(Word::UpToDate, "nothing to install").since(at)
         }
         Some(at) => {
             Verdict::new(Word::UpToDate, "nothing to install and no reboot pending").since(at)
         }
-        None => Verdict::new(Word::NotChecked, "no check has been made yet"),
+        None => Verdict::new(Word::NotChecked, "no check for updates has run yet"),
     }
 }
 
@@ -304,18 +306,18 @@ fn queued(state: &State, policy: &Policy, job: &Job, at: Timestamp) -> Verdict {
     Verdict::new(Word::Queued, text).since(at)
 }
 
-/// One group goes without saying.
+/// Returns a `group: ` prefix for a message, or an empty string if the node is in only one group.
 fn of(views: &Views, group: &str) -> String {
     if views.len() > 1 { format!("{group}: ") } else { String::new() }
 }
 
-/// Nobody in a group of this machine begins.
+/// Reports that one of this machine's lock groups is halted.
 fn halted(state: &State) -> Option<Verdict> {
     let views = state.store.view.as_ref()?;
     let halt = views.iter().find_map(|(group, view)| Some((group, view.slots.halt.as_ref()?)));
     let (group, halt) = halt?;
     let text = format!(
-        "{}the group is halted by {}: {} (`rebootctl resume` lets it go on)",
+        "{}the group is halted by {}: {} (run `rebootctl resume` to continue)",
         of(views, group),
         halt.by,
         halt.reason
@@ -323,24 +325,25 @@ fn halted(state: &State) -> Option<Verdict> {
     Some(Verdict::new(Word::Halted, text).since(halt.since))
 }
 
-/// A reboot that was asked for, as long as it waits.
+/// Reports a requested reboot, rehearsal, rollback or installation that has no lock slot yet.
 fn requested(state: &State, verdict: &Verdict) -> Option<Verdict> {
     let (what, since) = match (&state.request, gate::pending_rollback(state), state.at_once) {
         _ if state.phase.held().is_some() => return None,
-        (Some(request), ..) if request.rehearsal => ("a rehearsal of a reboot", request.at),
+        (Some(request), ..) if request.rehearsal => ("a reboot rehearsal", request.at),
         (_, Some(rollback), _) => ("a rollback", rollback.at),
         (Some(request), ..) => ("a reboot", request.at),
-        (.., Some(at)) => ("an installation at once", at),
+        (.., Some(at)) => ("an immediate installation", at),
         (None, None, None) => return None,
     };
     let text = format!(
-        "{what} was asked for, and waits (`rebootctl cancel` takes it back): {}",
+        "{what} was requested and is waiting (`rebootctl cancel` cancels it): {}",
         verdict.text
     );
     Some(Verdict::new(Word::RebootRequested, text).since(since))
 }
 
-/// What was in the way the last time, until an attempt succeeds: outside the window, too.
+/// Reports what blocked the last attempt to start a cycle. Shown until an attempt succeeds, even
+/// outside maintenance windows.
 fn last_attempt(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
     let HoldOff { until, why } = state.hold_off.as_ref()?;
     let is_over =
@@ -348,20 +351,20 @@ fn last_attempt(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
     let matters = why.word().is_none_or(|word| word.concern() != Concern::None)
         && !state.refused.as_ref().is_some_and(|refused| why.text.contains(&refused.why))
         && gate::wanted(state, policy).is_some();
-    let text = format!("the last attempt was given up: {}", why.text);
+    let text = format!("the last attempt was aborted: {}", why.text);
     (is_over && matters).then(|| Verdict { text, ..why.clone() })
 }
 
-/// Why `node` gets no slot of this group now, if there is anything to say.
+/// Returns why `node` cannot get a slot in this lock group now, if the view shows a reason.
 fn blocked(view: &SlotsView, node: &str) -> Option<String> {
     if let Some(own) = view.slots.holder(node).filter(|holder| holder.by_hand()) {
         let why = &own.reason;
         return Some(format!(
-            "this node's slot was taken by hand ({why}): `rebootctl unlock` first"
+            "this node's slot was locked manually ({why}): run `rebootctl unlock` first"
         ));
     }
     let before = view.queue.iter().take_while(|ticket| ticket.node != node).last();
-    let queue = before.map(|ticket| format!("after {}", ticket.name));
+    let queue = before.map(|ticket| format!("behind {}", ticket.name));
     let holder = |h: &Holder| {
         if h.overdue { format!("{} (overdue)", h.name) } else { h.name.clone() }
     };
@@ -370,7 +373,7 @@ fn blocked(view: &SlotsView, node: &str) -> Option<String> {
         let (taken, max) = (holders.len(), view.slots.max);
         Some(format!("{taken} of {max} slot(s) taken by {}", holders.join(", ")))
     } else if view.settling {
-        Some("the group settles after an unlock".to_owned())
+        Some("the group is pausing after an unlock".to_owned())
     } else {
         None
     };
@@ -389,22 +392,22 @@ fn reboot_unknown(state: &State) -> Option<Verdict> {
     match &state.reboot_needed {
         Evidence::Unknown { why } => Some(Verdict::new(
             Word::RebootUnknown,
-            format!("cannot tell whether a reboot is needed, so none is made: {why}"),
+            format!("not rebooting, because it is unknown whether a reboot is needed: {why}"),
         )),
         Evidence::Yes { .. } | Evidence::No => None,
     }
 }
 
-/// A check takes seconds; a minute or two where the line is slow.
+/// An update check counts as slow after this long. Checks normally take seconds, or a minute or two
+/// on a slow link.
 const SLOW: Duration = Duration::from_secs(5 * 60);
 
-/// Whatever a check waits for, it is not waited for without a word.
+/// Reports an update check that is taking unusually long, so that a hang does not go unnoticed.
 fn slow_check(state: &State, now: Now) -> Option<Verdict> {
     let SupplyTask::Checking { .. } = state.supply.task else { return None };
     let lasts = now.mono.since(state.supply.next_check);
     let text = format!(
-        "the check for updates has been running for {} minutes: it is stopped after half an hour at the \
-         latest, and tried again",
+        "the check for updates has been running for {} minutes; it times out after half an hour and is then retried",
         lasts.as_secs() / 60
     );
     (lasts >= SLOW).then(|| Verdict::new(Word::CheckSlow, text))
@@ -415,7 +418,7 @@ fn useless_reboot(state: &State) -> Option<Verdict> {
         Evidence::Yes { reasons } if answered(reasons, &state.rebooted_for) => Some(Verdict::new(
             Word::RebootDidNotHelp,
             format!(
-                "a reboot was made for {} and it is still asked for: not again",
+                "not rebooting again, because the last reboot did not clear these reasons: {}",
                 reasons.join(", ")
             ),
         )),
@@ -423,7 +426,7 @@ fn useless_reboot(state: &State) -> Option<Verdict> {
     }
 }
 
-/// An update that was refused waits, whether it is staged again or not.
+/// Reports an update whose installation was refused, whether or not it has been staged again since.
 fn refused(state: &State) -> Option<Verdict> {
     let refused = state.refused.as_ref()?;
     let names: Vec<&str> = refused.packages.iter().map(|p| p.name.as_str()).take(NAMED).collect();
@@ -433,16 +436,16 @@ fn refused(state: &State) -> Option<Verdict> {
         (names, 0) => format!(" ({names})"),
         (names, more) => format!(" ({names} and {more} more)"),
     };
-    let text = format!("an update{of} waits, since it could not be installed: {}", refused.why);
+    let text = format!("an update{of} is pending, because it could not be installed: {}", refused.why);
     Some(Verdict::new(Word::UpdateWaits, text).since(refused.since))
 }
 
-/// Packages that could not be installed, and are left out.
+/// Reports packages that failed to install and are now left out of updates.
 fn faulty(state: &State) -> Option<Verdict> {
     let faulty = state.supply.kept_back.iter().filter(|kept| kept.why.code == Code::Failed);
     let each: Vec<String> =
         faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
-    let text = format!("an update waits: {}", reason::list(&each, reason::MAX_BYTES));
+    let text = format!("an update is kept back: {}", reason::list(&each, reason::MAX_BYTES));
     (!each.is_empty()).then(|| Verdict::new(Word::UpdateWaits, text))
 }
 
@@ -450,7 +453,8 @@ fn rollback_refused(state: &State) -> Option<Verdict> {
     state.rollback.as_ref()?.refusal()
 }
 
-/// Versions that `rebootctl rollback` has removed, and that the archive still offers.
+/// Reports package versions that `rebootctl rollback` has removed, and that the archive still
+/// offers.
 fn rolled_back(state: &State) -> Option<Verdict> {
     Some(Verdict::new(Word::RolledBack, describe_kept_back(state, &Code::RolledBack)?))
 }
@@ -464,25 +468,25 @@ fn denied(state: &State) -> impl Iterator<Item = Verdict> {
         let denied = state.denied.get(offered)?;
         let (id, why) = (offered.short(), &denied.reason);
         let text = format!(
-            "{id} was tried here and failed: {why} (`rebootctl allow {id}` lets it be tried again)"
+            "{id} failed on this machine: {why} (run `rebootctl allow {id}` to try it again)"
         );
         Some(Verdict::new(Word::Denied, text).since(denied.at))
     })
 }
 
-/// Somebody upgrades this machine to another release of its distribution.
+/// Reports that this machine is being upgraded to another release of its distribution.
 fn upgrade(state: &State) -> Option<Verdict> {
     let why = state.supply.kept_back.iter().map(|kept| &kept.why);
     let why = why.into_iter().find(|why| why.code == Code::NewRelease)?;
     Some(Verdict::new(Word::NewRelease, &why.text))
 }
 
-/// Updates stay behind until somebody makes room.
+/// Reports updates that are kept back for lack of disk space.
 fn no_room(state: &State) -> Option<Verdict> {
     Some(Verdict::new(Word::NoRoom, describe_kept_back(state, &Code::Space)?))
 }
 
-/// Updates that the canary group has not verified, or not for long enough.
+/// Reports updates that the canary group has not verified yet, or whose soak time has not passed.
 fn behind_canary(state: &State) -> Option<Verdict> {
     Some(Verdict::new(Word::CanaryWaits, describe_kept_back(state, &Code::Canary)?))
 }
@@ -495,10 +499,10 @@ fn describe_kept_back(state: &State, code: &Code) -> Option<String> {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
-    Some(format!("the update of {}{more} waits: {}", first.name, first.why.text))
+    Some(format!("the update of {}{more} is kept back: {}", first.name, first.why.text))
 }
 
-/// Security updates that somebody has to do something for.
+/// Reports security updates that stay kept back until an administrator acts.
 fn hole(state: &State) -> Option<Verdict> {
     let since = state.supply.hole_since?;
     let open: Vec<_> = state.supply.kept_back.iter().filter(|kept| kept.leaves_a_hole()).collect();
@@ -534,7 +538,8 @@ fn what(job: &Job) -> String {
     }
 }
 
-/// What is awaited, for people; `None` when nothing waits for anything.
+/// Reports the workloads that are still starting. Returns `None` if the cycle is not waiting for
+/// any.
 #[must_use]
 pub fn awaited(state: &State) -> Option<Verdict> {
     let awaited = &state.patience.awaited;
@@ -553,7 +558,7 @@ pub fn awaited(state: &State) -> Option<Verdict> {
             None => awaited.text.clone(),
         })
         .collect();
-    let mut text = format!("waiting for what is still starting: {}", sentences.join("; "));
+    let mut text = format!("waiting for workloads that are still starting: {}", sentences.join("; "));
     if !wrong.is_empty() {
         text = format!("{text}; not healthy yet: {}", wrong.join("; "));
     }

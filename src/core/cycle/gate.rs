@@ -1,4 +1,5 @@
-//! May a cycle begin, or go on waiting, now? Each *no* has its verdict.
+//! Decides whether the node has pending work, and whether a cycle may start, stay queued or reboot
+//! now. Every refusal comes with a verdict that explains it.
 
 use super::{
     policy::Policy,
@@ -13,7 +14,7 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// What this node wants to do, if anything: the job of the next cycle.
+/// Returns the job for the next cycle, or `None` if the node has no pending work.
 #[must_use]
 pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     if let Some(command) = &state.command {
@@ -39,7 +40,8 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
         .filter(|plan| !state.denied.contains_key(&plan.id));
     let pending = pending_reboot(state);
     let repairs = state.repairs.are_due();
-    // A boot that installs begins with packages that are whole; other updates finish them first.
+    // An installation during boot needs intact packages, so a pending repair goes first. Other
+    // updates do the repair themselves.
     let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
     let plan = plan.filter(|_| !rehearsal);
     if state.request.is_none() && plan.is_none() && pending.is_none() && !repairs {
@@ -54,7 +56,7 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     }
     reasons.extend(pending.into_iter().flatten().cloned());
     if rehearsal {
-        reasons.push("a rehearsal of a reboot".to_owned());
+        reasons.push("a reboot rehearsal".to_owned());
     } else if state.request.is_some() || state.at_once.is_some() {
         reasons.push("asked by an admin".to_owned());
     }
@@ -77,27 +79,29 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
     })
 }
 
-/// The requested rollback, unless it was refused.
+/// Returns the requested rollback, unless the executor has refused it.
 #[must_use]
 pub fn pending_rollback(state: &State) -> Option<&RollbackRequest> {
     state.rollback.as_ref().filter(|request| request.is_pending())
 }
 
-/// What may cure a node on which `failed` has failed: the job of another plan.
+/// Returns a job that installs a different plan, which may fix the machine after the job `failed`.
 #[must_use]
 pub fn cure(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
     wanted(state, policy)
         .filter(|next| next.plan.is_some() && next.plan != failed.plan && !next.is_rollback())
 }
 
-/// Is this machine's lock known to have no halt any more?
+/// Returns whether the last snapshot of the lock store shows none of this machine's groups as
+/// halted. False without a snapshot.
 #[must_use]
 pub fn is_resumed(state: &State) -> bool {
     let views = state.store.view.as_ref();
     views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
 }
 
-/// The reasons of a pending reboot, unless a reboot for all of them was made and did not help.
+/// Returns the reasons for a pending reboot, unless the last reboot was made for all of them and
+/// did not clear them.
 #[must_use]
 pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
     match &state.reboot_needed {
@@ -106,36 +110,31 @@ pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
     }
 }
 
-/// May `job` begin now?
-///
-/// # Errors
-/// The verdict that forbids it.
+/// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
 pub fn may_begin(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     may_wait(state, policy, now, job)?;
     match opening(policy, now, job) {
         Some(Opening::OpenButWaiting { why: NotYet::Spread, next, .. }) => Err(Verdict::new(
             Word::Spread,
-            format!("the window is open; this node's turn in its spread comes {}", when(next)),
+            format!("the window is open, but starts are staggered (schedule.spread): this node may start {}", when(next)),
         )),
         _ => Ok(()),
     }
 }
 
-/// May `job` stay in the queue now (its place in the spread has come before)?
-///
-/// # Errors
-/// The verdict that forbids it.
+/// Checks whether `job` may stay in the queue. Unlike [`may_begin`], this ignores the staggered
+/// start time, which the job has already passed.
 pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     if !policy.act {
         return Err(Verdict::new(
             Word::StrategyOff,
-            "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
+            "strategy is \"off\": lockkeeper only checks for updates and stages them, and never installs or reboots",
         ));
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         return Err(hold_off.why.clone());
     }
-    // A repair may need no reboot.
+    // A package repair may not need a reboot, so the reboot rate limit does not block it.
     if !repairs(state, job) {
         not_too_often(state, now, job)?;
     }
@@ -153,22 +152,20 @@ pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> R
         )),
         Some(Opening::Frozen { reason, next }) => Err(Verdict::new(
             Word::Frozen,
-            format!("frozen ({reason}); a cycle may begin {}", when(next)),
+            format!("a freeze is in effect ({reason}); the next cycle may begin {}", when(next)),
         )),
     }
 }
 
-/// Is `job` to finish what others have left half installed? An update does so itself.
+/// Returns whether `job` has to complete half-installed packages as a separate step. A job with a
+/// plan does that during its installation.
 #[must_use]
 pub fn repairs(state: &State, job: &Job) -> bool {
     job.plan.is_none() && state.repairs.are_due()
 }
 
-/// Does `job` leave the machine a rest since its last reboot? What an update needs has no limit, unless the
-/// boot for it is made again and again; nor what a person asks for.
-///
-/// # Errors
-/// The verdict that forbids it.
+/// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are updates,
+/// unless an installation during boot is being retried after an aborted cycle.
 pub(crate) fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let again = job.at_boot && state.in_vain > 0;
     if job.always_reboot || job.caller().is_some() || (job.plan.is_some() && !again) {
@@ -177,24 +174,20 @@ pub(crate) fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Ve
     state.reboots.may_another(&state.boot_id, now, &job.reason)
 }
 
-/// May a reboot of a cycle already begun be requested now?
-///
-/// # Errors
-/// The verdict that forbids it.
+/// Checks whether a running cycle may reboot now: the maintenance window must still be open, unless
+/// the job ignores windows.
 pub(crate) fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     if job.now || policy.schedule.contains(now.wall) {
         return Ok(());
     }
     Err(Verdict::new(
         Word::WindowClosed,
-        "the maintenance window closed before the reboot; it will be made in the next one",
+        "the maintenance window closed before the reboot; the reboot is postponed to the next window",
     ))
 }
 
-/// May the slot be used, by what the probe saw? Unknown is a no.
-///
-/// # Errors
-/// The verdict that forbids it.
+/// Checks that neither a shutdown inhibitor nor etcd's quorum forbids taking the machine down. An
+/// unknown result forbids it too.
 pub fn clear(inhibitors: &Evidence, quorum: &Evidence) -> Result<(), Verdict> {
     let no = |word: Word, what: &str, evidence: &Evidence| match evidence {
         Evidence::No => Ok(()),
@@ -202,7 +195,7 @@ pub fn clear(inhibitors: &Evidence, quorum: &Evidence) -> Result<(), Verdict> {
             Err(Verdict::new(word, format!("{what}: {}", reasons.join("; "))))
         }
         Evidence::Unknown { why } => {
-            Err(Verdict::new(Word::ProbeUnknown, format!("{what}: cannot be determined: {why}")))
+            Err(Verdict::new(Word::ProbeUnknown, format!("cannot determine whether {what}: {why}")))
         }
     };
     no(Word::Inhibited, "shutdown is inhibited", inhibitors)?;

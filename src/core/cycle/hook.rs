@@ -1,27 +1,29 @@
-//! Hooks: the admin's own programs, at fixed points of the cycle.
+//! The points in the update cycle at which the executor runs hooks, which are programs that an
+//! administrator has installed.
 
 use serde::{Deserialize, Serialize};
 
-/// Where in the cycle.
+/// A point in the update cycle at which hooks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Point {
-    /// May this node be disturbed? Before it queues, and again when it has the slot.
+    /// Hooks here can veto the cycle. They run before the node queues, and again when it has the
+    /// lock slot.
     PreLock,
-    /// Drain it: the slot is held, nothing is changed yet.
+    /// Hooks here drain the node. The lock slot is held, and nothing has been changed yet.
     PreApply,
-    /// Directly before the reboot is requested.
+    /// Runs immediately before the reboot is requested.
     PreReboot,
-    /// What ran before is started again; before the node's health is looked at.
+    /// Runs after the workloads are restored, and before the node's health is verified.
     PostBoot,
-    /// Undo the drain: the slot is about to be given back.
+    /// Hooks here reverse the drain, just before the lock slot is released.
     InService,
-    /// The update failed.
+    /// Runs after an update has failed.
     OnFailure,
 }
 
 impl Point {
-    /// Every point, in the order of the cycle.
+    /// All hook points, in the order in which a cycle reaches them.
     pub const ALL: [Self; 6] = [
         Self::PreLock,
         Self::PreApply,
@@ -31,7 +33,7 @@ impl Point {
         Self::OnFailure,
     ];
 
-    /// Its word: the name of its folder.
+    /// Returns the hook point's name, which is also the name of its hook directory.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -44,20 +46,20 @@ impl Point {
         }
     }
 
-    /// The point of this word.
     #[must_use]
     pub fn named(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|point| point.word() == word)
     }
 
-    /// Whether a hook has a say here at all.
+    /// Returns whether a failing hook at this point affects the cycle. `on-failure` hooks are only
+    /// advisory.
     #[must_use]
     pub const fn is_asked(self) -> bool {
         !matches!(self, Self::OnFailure)
     }
 
-    /// Whether the first that says no is the last one that is run. After the disturbance each has its
-    /// part to do, whatever became of the others.
+    /// Returns whether the remaining hooks are skipped after one fails. Once the machine has been
+    /// disrupted, every hook must run regardless of the others.
     #[must_use]
     pub const fn stops_at_a_no(self) -> bool {
         matches!(self, Self::PreLock | Self::PreApply | Self::PreReboot)

@@ -1,4 +1,5 @@
-//! Tells the machine that wrote a state from a clone that booted a copy of its disk. See docs/design/lock.md.
+//! Distinguishes the machine that wrote a state file from a clone that booted a copy of its disk.
+//! See docs/design/lock.md.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::verdict::{Verdict, Word};
 use crate::lock::semaphore::Holder;
 
-/// A machine that is back within this time of its first start was rebooted by its provisioning.
+/// A reboot within this time of a machine's first start is attributed to provisioning, and not
+/// reported as an outage.
 const PROVISIONING: SignedDuration = SignedDuration::from_hours(1);
-/// How many of its nonces a machine remembers.
+/// How many nonces of past slot requests a machine remembers.
 const NONCES: usize = 32;
 
 /// The properties by which a machine is recognised after a boot.
@@ -21,25 +23,24 @@ pub struct Fingerprint {
     pub node: String,
     /// The MAC addresses that come from the hardware, the hypervisor or the container manager.
     pub hardware: BTreeSet<String>,
-    /// Host name.
+    /// The machine's host name.
     pub name: String,
-    /// IP addresses.
+    /// The machine's IP addresses.
     pub addresses: BTreeSet<String>,
 }
 
-/// Which machine wrote a state.
+/// Whether a state file was written by this machine or by the machine that it was cloned from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// This one.
     ThisMachine,
-    /// Another one: the disk is a copy.
+    /// Another machine wrote the state: this disk is a clone.
     AnotherMachine,
-    /// The hardware does not tell, and nothing else suggests a copy.
+    /// The MAC addresses are inconclusive, and nothing else suggests a clone.
     Unproven,
 }
 
 impl Fingerprint {
-    /// Whether the machine with the fingerprint `current` is the one that recorded `self`.
+    /// Determines whether `current` is the fingerprint of the same machine that recorded `self`.
     #[must_use]
     pub fn origin(&self, current: &Self) -> Origin {
         if self.node != current.node {
@@ -62,7 +63,8 @@ impl Fingerprint {
     }
 }
 
-/// One entry went and another came. A mere loss or gain means nothing: interfaces come up late in a boot.
+/// Returns whether one entry disappeared and another appeared. A loss or a gain alone proves
+/// nothing, because interfaces can come up late during boot.
 fn has_replacement(before: &BTreeSet<String>, now: &BTreeSet<String>) -> bool {
     !before.is_subset(now) && !now.is_subset(before)
 }
@@ -73,18 +75,19 @@ fn has_replacement(before: &BTreeSet<String>, now: &BTreeSet<String>) -> bool {
 pub struct Identity {
     /// A random id. It survives reboots and renames, and a recognised clone gets its own.
     pub installation: String,
-    /// The machine at the agent's last start or last request for a slot.
+    /// The machine's fingerprint at the agent's last start or last slot request.
     pub fingerprint: Fingerprint,
     /// The nonces of this machine's latest requests for a slot, the oldest first.
     pub nonces: Vec<String>,
     /// When a clone or a cloud instance first started. Cleared by its next boot or request for a slot.
     pub provisioned: Option<Timestamp>,
-    /// The cycle that was under way on the copied disk. Cleared by the next request for a slot.
+    /// The verdict about a cycle that was in progress when this disk was cloned. Cleared by the
+    /// next slot request.
     pub abandoned: Option<Verdict>,
 }
 
 impl Identity {
-    /// Notes a request for a slot under `nonce`.
+    /// Records a slot request made with `nonce`, and updates the stored fingerprint.
     pub(crate) fn note_request(&mut self, nonce: String, fingerprint: Fingerprint) {
         self.nonces.push(nonce);
         self.nonces.drain(..self.nonces.len().saturating_sub(NONCES));
@@ -93,21 +96,23 @@ impl Identity {
         self.abandoned = None;
     }
 
-    /// The nonce under which this machine took the slot of `holder`, if it did.
+    /// Returns this machine's nonce that matches `holder`, or `None` if another machine took that
+    /// lock slot.
     #[must_use]
     pub fn nonce_of(&self, holder: &Holder) -> Option<&String> {
         // The hub stores a client's nonce in `boot_id`.
         self.nonces.iter().find(|nonce| **nonce == holder.nonce || **nonce == holder.boot_id)
     }
 
-    /// Whether a boot at `now` is the reboot that ends this machine's provisioning.
+    /// Returns whether a boot at `now` counts as the reboot that ends this machine's provisioning.
     #[must_use]
     pub(crate) fn is_provisioning(&self, now: Timestamp) -> bool {
         self.provisioned.is_some_and(|since| now.duration_since(since) < PROVISIONING)
     }
 }
 
-/// Reports that the cycle of the machine `template`, copied in `phase`, is not continued here.
+/// Builds the verdict that this clone does not continue the cycle of `template`, the original
+/// machine, whose disk was copied in `phase`.
 #[must_use]
 pub(crate) fn abandoned_cycle(template: &Fingerprint, phase: &str) -> Verdict {
     let Fingerprint { name, node, .. } = template;

@@ -1,7 +1,9 @@
-//! The promises, each a function that answers with what breaks it.
+//! The safety invariants of the update cycle. Each is a function that returns an error if the
+//! invariant is violated.
 //!
-//! The driver checks the ones about one node after every step and refuses to act on a state that
-//! breaks one; tests check all of them on tables, random runs and exhaustive searches.
+//! The agent's driver checks the single-node invariants after every step, and refuses to act on a
+//! state that violates one. Tests check all of them in table tests, random runs and exhaustive
+//! searches.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +17,19 @@ use super::{
 };
 use crate::{lock::semaphore::Slots, time::Now};
 
-/// Orders of one apply; each attaches to one that still runs.
+/// How often one cycle may issue its installation effect. A repeated effect attaches to an
+/// installation that is still running.
 pub(crate) const MAX_APPLY_ORDERS: u32 = 10;
-/// Orders of one rollback; each attaches to one that still runs.
+/// How often one cycle may issue its rollback effect. A repeated effect attaches to a rollback that
+/// is still running.
 pub(crate) const MAX_UNDO_ORDERS: u32 = 10;
-/// Requests of one reboot.
+/// How often a reboot is requested before the cycle fails.
 pub(crate) const MAX_REBOOT_REQUESTS: u32 = 5;
 
-/// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{promise}: {how}")]
+#[error("{invariant}: {details}")]
 pub struct Broken {
-    /// Which.
     pub promise: &'static str,
-    /// How.
     pub how: String,
 }
 
@@ -38,7 +39,7 @@ fn broken(promise: &'static str, how: impl Into<String>) -> Check {
     Err(Broken { promise, how: how.into() })
 }
 
-/// At most `max` nodes of a group are down.
+/// Checks that at most `max` nodes of a lock group are down.
 pub fn at_most_max_down(slots: &Slots, down: &BTreeSet<String>) -> Check {
     if down.len() > slots.max as usize {
         return broken("at most max down", format!("{down:?} are down, max is {}", slots.max));
@@ -46,25 +47,26 @@ pub fn at_most_max_down(slots: &Slots, down: &BTreeSet<String>) -> Check {
     Ok(())
 }
 
-/// Who is down holds a slot.
+/// Checks that every node that is down holds a lock slot.
 pub fn down_implies_holder(slots: &Slots, down: &BTreeSet<String>) -> Check {
     match down.iter().find(|node| slots.holder(node).is_none()) {
-        Some(node) => broken("down implies holder", format!("{node} is down and holds nothing")),
+        Some(node) => broken("down implies holder", format!("{node} is down without a slot")),
         None => Ok(()),
     }
 }
 
-/// Leaving the slot-holding phases always passes through release.
+/// Checks that a node leaves the slot-holding phases only through `Releasing`.
 pub(crate) fn leaving_passes_release(before: &State, after: &State) -> Check {
     let left = before.phase.held().is_some() && after.phase.held().is_none();
     if left && !matches!(before.phase, Phase::Releasing { .. }) {
         let how = format!("{} → {}", before.phase.word(), after.phase.word());
-        return broken("leaving passes release", how);
+        return broken("a slot is left only by releasing it", how);
     }
     Ok(())
 }
 
-/// A slot is held only from a grant on: the phases before it lead into the held ones one way only.
+/// Checks that a node enters the slot-holding phases only after the lock store has granted it a
+/// slot.
 pub(crate) fn holding_begins_with_a_grant(before: &State, after: &State) -> Check {
     let entered = before.phase.held().is_none() && after.phase.held().is_some();
     let allowed = matches!(
@@ -79,9 +81,10 @@ pub(crate) fn holding_begins_with_a_grant(before: &State, after: &State) -> Chec
     Ok(())
 }
 
-/// Only a changed boot id proves a reboot: while it is the same, `Rebooting` is left only backwards,
-/// after the only request made is known to be refused, or into `Failed`. What a boot was to install is
-/// given back, or looked after.
+/// Checks that only a new boot id counts as proof of a reboot. Within the same boot, the node may
+/// leave `Rebooting` only for `Failed`, or after its only reboot request was refused. A plan that
+/// was to be installed during boot is aborted in that case; after a real reboot, its result is
+/// fetched in `Applying`.
 pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Check {
     let Phase::Rebooting { boot, requests, .. } = &before.phase else { return Ok(()) };
     let same_boot = *boot == after.boot_id;
@@ -101,8 +104,8 @@ pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Check
     Ok(())
 }
 
-/// No reboot is ordered outside the window, unless an admin said now; with strategy off there is
-/// none at all, unless the cycle began before.
+/// Checks that no reboot is issued outside a maintenance window, unless an administrator asked to
+/// ignore the windows.
 pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> Check {
     let ordered = step
         .effects
@@ -115,7 +118,8 @@ pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -
     }
 }
 
-/// Reboots that no update needs have a limit. One that was requested may be requested again.
+/// Checks that reboots without an update obey the rate limit. Repeating an earlier reboot request
+/// is exempt.
 pub(crate) fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
     let Phase::Rebooting { job, requests: 1, .. } = &step.state.phase else { return Ok(()) };
     let ordered = step
@@ -128,18 +132,18 @@ pub(crate) fn reboots_have_a_limit(step: &Step, now: Now) -> Check {
     }
 }
 
-/// A system that is tried is left by no reboot that is ordered, but in the rollback from it.
+/// Checks that no reboot is issued while an image is on trial, except to roll that image back.
 pub(crate) fn a_try_is_not_rebooted_away(step: &Step) -> Check {
     let reboots = step.effects.iter().any(|(_, effect)| matches!(effect, Effect::Reboot(_)));
     match step.state.phase.held() {
         Some(job) if reboots && job.is_trial() => {
-            broken("a try is not rebooted away", step.state.phase.word())
+            broken("no reboot during an image trial", step.state.phase.word())
         }
         _ => Ok(()),
     }
 }
 
-/// Disturbing effects are ordered only while a slot is held.
+/// Checks that disruptive effects are issued only while the node holds a lock slot.
 pub(crate) fn disturbs_only_while_holding(step: &Step) -> Check {
     let disturbing = step.effects.iter().find(|(_, effect)| match effect {
         Effect::Drain
@@ -166,22 +170,22 @@ pub(crate) fn disturbs_only_while_holding(step: &Step) -> Check {
     });
     match disturbing {
         Some((_, effect)) if step.state.phase.held().is_none() => {
-            broken("disturbs only while holding", effect.word())
+            broken("disruptive effects require a slot", effect.word())
         }
         _ => Ok(()),
     }
 }
 
-/// Checking and staging rest while a node changes: what they see of it is nothing to go by, and their
-/// answers must not outlive the cycle.
+/// Checks that no update check or staging runs while a cycle changes the node. Their results would
+/// be unreliable, and must not outlive the cycle.
 pub(crate) fn supply_rests_while_holding(state: &State) -> Check {
     if !state.may_check() && state.supply.task != SupplyTask::Idle {
-        return broken("supply rests while holding", format!("{:?}", state.supply.task));
+        return broken("no check or staging during a cycle", state.phase.word());
     }
     Ok(())
 }
 
-/// Attempts are bounded: applies, rollbacks and reboots of one cycle.
+/// Checks that one cycle stays within its limits on installation, rollback and reboot attempts.
 pub fn attempts_are_bounded(state: &State) -> Check {
     match &state.phase {
         Phase::Applying { orders, .. } if *orders > MAX_APPLY_ORDERS => {
@@ -197,8 +201,8 @@ pub fn attempts_are_bounded(state: &State) -> Check {
     }
 }
 
-/// An apply, or the rollback of one, is never left before its end: it goes on only by an answer to
-/// its order, or on a resume in another boot (`answered` in both cases).
+/// Checks that an installation or a rollback is never abandoned midway. Its phase may end only with
+/// the effect's outcome, or on resuming after a reboot (`effect_ended` is true in both cases).
 pub(crate) fn apply_is_never_cancelled(before: &State, after: &State, answered: bool) -> Check {
     let (from, to) = (before.phase.word(), after.phase.word());
     if ["applying", "undoing"].contains(&from) && from != to && !answered {
@@ -207,7 +211,8 @@ pub(crate) fn apply_is_never_cancelled(before: &State, after: &State, answered: 
     Ok(())
 }
 
-/// A plan that is denied on this node, or is being rolled back on request, is never ordered again.
+/// Checks that a plan is never installed while it is denied on this node, or while it is being
+/// rolled back on request.
 pub(crate) fn denied_is_never_applied(step: &Step, before: &State) -> Check {
     let rolls_back = step.state.phase.held().is_some_and(Job::is_rollback);
     for (_, effect) in &step.effects {
@@ -220,10 +225,11 @@ pub(crate) fn denied_is_never_applied(step: &Step, before: &State) -> Check {
     Ok(())
 }
 
-/// A plan is rolled back only if it failed or an administrator requests it, and only once. A node whose plan
-/// failed has halted the group.
+/// Checks that a plan is rolled back only if it failed or an administrator requested it, and only
+/// once. Also checks that a node whose plan failed has halted the group before it returns to
+/// service.
 pub(crate) fn only_what_failed_is_undone(step: &Step) -> Check {
-    let promise = "only what failed is undone";
+    let promise = "a rollback requires a failure or a request";
     let undo = step.effects.iter().find_map(|(_, effect)| match effect {
         Effect::Undo(plan) => Some(plan),
         _ => None,
@@ -235,7 +241,7 @@ pub(crate) fn only_what_failed_is_undone(step: &Step) -> Check {
     }
     let again = step.state.phase.held().is_some_and(|job| job.undone.is_some());
     if undo.is_some() && again {
-        return broken(promise, "twice");
+        return broken(promise, "the plan is rolled back twice");
     }
     match &step.state.phase {
         Phase::Returning { job, ended } | Phase::Releasing { job, ended } => {
@@ -244,23 +250,24 @@ pub(crate) fn only_what_failed_is_undone(step: &Step) -> Check {
                 None => *ended != Ended::RolledBack,
                 Some((complete, halted)) => halted && (complete == (*ended == Ended::RolledBack)),
             };
-            if right { Ok(()) } else { broken(promise, format!("{ended:?} after {whole:?}")) }
+            let details = "the cycle's outcome contradicts its rollback, or the group is not halted";
+            if right { Ok(()) } else { broken(promise, details) }
         }
         _ => Ok(()),
     }
 }
 
-/// An undrain follows every drain: what was drained gives its slot back only after it.
+/// Checks that a drained node is undrained before it releases its lock slot.
 pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> Check {
     let releases = matches!(after.phase, Phase::Releasing { .. });
     let allowed = match &before.phase {
-        // Of these, none has begun to drain.
+        // The drain has not started in these phases.
         Phase::Steady
         | Phase::Probing { .. }
         | Phase::Queued { .. }
         | Phase::Leaving
         | Phase::Preflight { .. }
-        // And these have undrained.
+        // The undrain is complete when the node leaves these phases.
         | Phase::Returning { .. }
         | Phase::Releasing { .. } => true,
         Phase::Draining { .. }
@@ -282,16 +289,17 @@ pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> Check {
     Ok(())
 }
 
-/// Every wait has a reason.
+/// Checks that a verdict has a code and a text, so that every wait can be explained.
 pub fn every_wait_has_a_reason(verdict: &Verdict) -> Check {
     if verdict.code.is_empty() || verdict.text.is_empty() {
-        return broken("every wait has a reason", format!("{verdict:?}"));
+        let details = format!("code {:?}, text {:?}", verdict.code, verdict.text);
+        return broken("every wait has a reason", details);
     }
     Ok(())
 }
 
-/// All promises about one step, or one resume, of one node. `answered`: the event answers the phase's
-/// effect, or the resume is in another boot than the state.
+/// Checks all single-node invariants for one step or resume. `effect_ended` is true if the event is
+/// the outcome of the phase's effect, or if the agent is resuming after a reboot.
 pub fn step_keeps_promises(
     before: &State,
     step: &Step,

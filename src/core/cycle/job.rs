@@ -1,4 +1,4 @@
-//! What a cycle is about, and how it ended.
+//! The job that one update cycle carries out, and the types that describe how the cycle ended.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -6,63 +6,65 @@ use serde::{Deserialize, Serialize};
 use super::command::Caller;
 use crate::packages::plan::PlanId;
 
-/// What one cycle is about.
+/// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "StoredJob", into = "StoredJob")]
 pub struct Job {
-    /// What the cycle does while the machine is out of service.
     pub purpose: Purpose,
     /// The plan to apply or to roll back, if any.
     pub plan: Option<PlanId>,
-    /// Why, for people.
+    /// A human-readable reason for the cycle.
     pub reason: String,
-    /// Reboot also without evidence (an admin asked).
+    /// Reboot even if nothing requires it, because an administrator requested a reboot.
     pub always_reboot: bool,
-    /// Windows do not matter (an admin said now).
-    pub now: bool,
-    /// The plan is to be installed in a boot made for that, and that boot is not over.
+    /// Do not wait for a maintenance window, because an administrator asked for immediate action.
+    #[serde(rename = "now")] pub now: bool,
+    /// The plan is installed offline during a dedicated boot, whose result is not known yet.
     pub at_boot: bool,
-    /// The plan failed, and was to be undone.
-    pub undone: Option<Undone>,
-    /// The names of what was missing when the plan failed, unless something pointed to the plan as the cause.
+    /// The result of rolling back the plan, once a rollback has been attempted.
+    #[serde(rename = "undone")] pub undone: Option<Undone>,
+    /// The workloads and checks that were down when the plan failed, for comparison after the
+    /// rollback. Empty if the failure could be linked to the plan.
     pub missing: Vec<String>,
-    /// When a failure halts the group.
     pub halting: Halting,
-    /// Somebody takes the machine as it is.
+    /// Set when an administrator has accepted the machine despite failures.
     pub accepted: Option<Accepted>,
-    /// The failed cycle that this one may cure. The machine has been out of service since.
-    pub cures: Option<Box<Failure>>,
+    /// The failed cycle that this job tries to recover from. The machine has been out of service
+    /// since that failure.
+    #[serde(rename = "cures")] pub cures: Option<Box<Failure>>,
 }
 
-/// What a cycle does while the machine is out of service.
+/// The kind of work that a cycle does while the machine is out of service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// Installs the plan's packages if there is a plan, and reboots if that is needed or requested.
     #[default]
     Update,
-    /// Boots the plan's system image on trial. Any other boot leaves the image, until it is confirmed.
+    /// Boots the plan's system image on trial. Until the image is confirmed, any further reboot
+    /// abandons it.
     Image,
     /// Rolls back a plan that is installed and confirmed, at an administrator's request.
     Rollback,
-    /// Reboots to show what survives a reboot, and installs nothing.
+    /// Reboots without installing anything, to test whether all workloads come back.
     Rehearsal,
-    /// Waits for this caller's command, and installs nothing.
+    /// Waits while this `rebootctl run` caller runs its command, and installs nothing.
     Command(Caller),
 }
 
-/// When a failure halts the group.
+/// Whether a failure of the job halts the lock group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Halting {
-    /// At once.
+    /// Any failure halts the group immediately.
     #[default]
     Always,
-    /// Only if the rollback fails: either packages are to blame that are left out from now on, or an
-    /// administrator has requested the rollback.
+    /// Halt the group only if the rollback fails. Used when the failure is confined to packages
+    /// that future plans leave out, and when an administrator has requested the rollback.
     IfRollbackFails,
 }
 
-/// A [`Job`] in the state file. No version sets more than one of `image`, `rehearsal`, `command` and `rollback`.
-#[allow(clippy::struct_excessive_bools, reason = "a released format")]
+/// The form of a [`Job`] in the state file. No version sets more than one of `image`, `rehearsal`,
+/// `command` and `rollback`.
+#[allow(clippy::struct_excessive_bools, reason = "the state file format is fixed")]
 #[derive(Serialize, Deserialize)]
 struct StoredJob {
     plan: Option<PlanId>,
@@ -137,77 +139,75 @@ impl From<Job> for StoredJob {
     }
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 pub(crate) fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// A cycle that has failed.
+/// A failed cycle, kept so that the node can return to the `Failed` phase if a recovery attempt is
+/// aborted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Failure {
-    /// What it was about.
     pub job: Job,
-    /// What failed.
     pub cause: Cause,
-    /// In words.
+    /// A human-readable description of the failure.
     pub reason: String,
 }
 
-/// What somebody has said who takes a machine as it is, though something is missing.
+/// An administrator's decision to accept a machine although workloads or health checks are failing
+/// (`rebootctl accept`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Accepted {
-    /// Who.
+    /// The administrator who accepted the machine.
     pub by: String,
-    /// Why; may be empty.
+    /// The administrator's explanation. May be empty.
     pub why: String,
-    /// When.
     pub at: Timestamp,
-    /// What was missing or failing, one sentence each.
-    pub what: Vec<String>,
-    /// The update may be tried here again.
+    /// The failures that were accepted, one sentence each.
+    #[serde(rename = "what")] pub what: Vec<String>,
+    /// Whether the failed update may be tried again on this machine.
     pub allow: bool,
 }
 
-/// What became of a failed plan that was to be undone.
+/// The result of an attempt to roll back a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Undone {
-    /// What had failed.
+    /// The failure that led to the rollback.
     pub cause: Cause,
-    /// In words.
+    /// A human-readable reason for the rollback.
     pub reason: String,
-    /// The node has exactly the packages it had before. Otherwise there was no rollback, or it was
-    /// not gone to its end.
+    /// Whether the node has exactly its previous packages again. False if the rollback was
+    /// impossible or did not finish.
     pub complete: bool,
-    /// The halt is published.
+    /// Whether the group's halt has been written to the lock store, or is not needed.
     pub halted: bool,
 }
 
-/// How a cycle ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ended {
-    /// Applied, rebooted if needed, healthy.
+    /// The job was carried out, including any reboot, and the node is healthy.
     Done,
-    /// The plan was rolled back: healthy on what the node had before.
+    /// The plan was rolled back, and the node is healthy on its previous packages.
     RolledBack,
-    /// Given back before anything was changed.
-    GaveBack,
+    /// The lock slot was released before anything was changed.
+    #[serde(rename = "gave-back")] GaveBack,
 }
 
-/// What made a cycle fail.
+/// The step at which a cycle failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     /// The packages could not be installed.
     Apply,
-    /// The reboot did not come. It may still come, so the slot is kept until it does or an admin decides.
+    /// The requested reboot did not happen. It still might, so the node keeps its lock slot until
+    /// it reboots or an administrator intervenes.
     Reboot,
-    /// The node is not healthy.
+    /// The node did not become healthy.
     Health,
 }
 
 impl Job {
-    /// Whether this is [`Purpose::Rollback`].
     #[must_use]
     pub fn is_rollback(&self) -> bool {
         self.purpose == Purpose::Rollback
@@ -217,13 +217,13 @@ impl Job {
         self.purpose == Purpose::Image
     }
 
-    /// The caller of [`Purpose::Command`].
+    /// Returns the `rebootctl run` caller, if this job runs a command.
     pub(crate) fn caller(&self) -> Option<&Caller> {
         if let Purpose::Command(caller) = &self.purpose { Some(caller) } else { None }
     }
 
-    /// It is about a system that is tried, or to be tried, and was not rolled back: the next boot
-    /// leaves it, unless it was confirmed.
+    /// Returns whether this job has a system image that is, or will be, on trial and has not been
+    /// rolled back. A reboot abandons such an image unless it was confirmed.
     #[must_use]
     pub(crate) fn is_trial(&self) -> bool {
         self.is_image() && self.plan.is_some() && self.undone.is_none()

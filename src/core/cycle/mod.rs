@@ -1,4 +1,5 @@
-//! One update of one machine: its state, the events that change it, and the effects that follow.
+//! The state machine of the update cycle, which updates one machine: its state, the events that
+//! change the state, and the effects that the agent then runs.
 
 pub mod adopt;
 pub mod blocker;

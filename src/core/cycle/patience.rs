@@ -1,5 +1,5 @@
-//! What is still starting has not failed: no time limit runs while systemd or a container engine waits
-//! for something, and nothing begins that would interrupt it.
+//! Tracks workloads that systemd or a container engine is still starting. They have not failed, so
+//! the cycle's timeouts are paused meanwhile, and no reboot or rollback may interrupt them.
 
 use std::time::Duration;
 
@@ -7,22 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{time::Mono, workloads::health::Awaited};
 
-/// What was awaited at the last look, and for how long something has been.
+/// The workloads that were still starting at the last health poll, and the total time spent waiting
+/// for such workloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Patience {
-    /// What systemd or an engine still waited for.
+    /// The workloads that systemd or a container engine was still starting at the last poll.
     #[serde(default)]
     pub awaited: Vec<Awaited>,
-    /// Something was awaited at each look from then on.
+    /// When the current wait began: every poll since then has found a workload still starting.
     #[serde(default)]
     since: Option<Mono>,
-    /// For so long something was awaited before that.
+    /// The total length of the earlier waits, which have ended.
     #[serde(default)]
     before: Duration,
 }
 
 impl Patience {
-    /// Takes what a look at `now` has found.
+    /// Records the workloads that a health poll at `now` found still starting.
     pub fn look(&mut self, awaited: Vec<Awaited>, now: Mono) {
         match self.since {
             Some(since) if awaited.is_empty() => {
@@ -35,7 +36,7 @@ impl Patience {
         self.awaited = awaited;
     }
 
-    /// How much of a time limit that began at `start` is used up.
+    /// Returns the time from `start` to `now`, minus the time spent waiting for workloads to start.
     #[must_use]
     pub fn used(&self, start: Mono, now: Mono) -> Duration {
         let awaited = self.before + self.since.map_or(Duration::ZERO, |since| now.since(since));

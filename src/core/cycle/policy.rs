@@ -1,4 +1,4 @@
-//! What the admin wants, as far as decisions need it.
+//! The policy: the subset of the configuration that the state machine needs for its decisions.
 
 use std::time::Duration;
 
@@ -6,47 +6,50 @@ use sha2::{Digest, Sha256};
 
 use crate::window::Schedule;
 
-/// The part of the settings that decisions rest on.
+/// The settings that the state machine bases its decisions on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// False with `strategy = "off"`: check and stage, never touch the machine.
+    /// False with `strategy = "off"`: the agent then only checks and stages, and never installs or
+    /// reboots.
     pub act: bool,
-    /// When the machine may be disturbed.
+    /// The maintenance windows and freezes.
     pub schedule: Schedule,
-    /// First check this long after the agent's start.
+    /// The delay between the agent's start and its first update check.
     pub check_first: Duration,
-    /// Time between checks.
+    /// The time between update checks.
     pub check_interval: Duration,
-    /// How much a check delay varies, either way.
+    /// The maximum jitter that is added to or subtracted from the delay before an update check.
     pub check_spread: Duration,
-    /// A requested reboot that has not come after this long is requested again.
+    /// How long to wait for a requested reboot before requesting it again.
     pub reboot_timeout: Duration,
-    /// The node must be healthy without a break for this long.
+    /// How long the node must be continuously healthy before an update is confirmed.
     pub verify_settle: Duration,
-    /// Not healthy after this long: the update failed.
+    /// The update fails if the node is still unhealthy after this long.
     pub verify_timeout: Duration,
-    /// Identity of the rules by which packages are chosen: a plan made by others is not applied.
+    /// Identifies the package selection rules in force. A plan that was selected under different
+    /// rules is not installed.
     pub choice: String,
-    /// A failed plan is undone.
+    /// Whether a failed update is rolled back automatically.
     pub roll_back: bool,
-    /// Plans are installed in a boot made for that, before anything else runs, and not beside the
-    /// services.
+    /// Whether updates are installed offline during a dedicated boot, instead of while services are
+    /// running.
     pub at_boot: bool,
-    /// This node's id: its place in spreads comes from it.
+    /// This node's id, which also seeds its check jitter and its staggered start time.
     pub node: String,
-    /// This node's host name, for people.
+    /// This node's host name, for messages.
     pub name: String,
 }
 
 impl Policy {
-    /// This node's place (0.0 to 1.0) among all nodes for one release: a hash of both, so that other
-    /// nodes go first each time.
+    /// Returns this node's position (0.0 to 1.0) in the staggered start order for `release`. It
+    /// hashes the node id with the release, so that different nodes go first each time.
     #[must_use]
     pub fn place(&self, release: &str) -> f64 {
         fraction(&[self.node.as_bytes(), release.as_bytes()])
     }
 
-    /// `base` varied by up to `spread` either way; `seed` and `round` choose how much.
+    /// Returns `base` plus or minus up to `spread`. The jitter is derived deterministically from
+    /// `seed` and `round`.
     #[must_use]
     pub(crate) fn varied(base: Duration, spread: Duration, seed: &str, round: u64) -> Duration {
         let place = fraction(&[seed.as_bytes(), &round.to_le_bytes()]);
@@ -54,7 +57,7 @@ impl Policy {
     }
 }
 
-/// A number from 0.0 to 1.0 out of a hash.
+/// Hashes `parts` to a number from 0.0 to 1.0.
 fn fraction(parts: &[&[u8]]) -> f64 {
     let mut hash = Sha256::new();
     for part in parts {

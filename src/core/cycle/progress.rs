@@ -1,14 +1,13 @@
-//! How far long work has come, for people who watch.
+//! Progress reports for long operations, which the executor produces and `rebootctl` displays.
 
 use serde::{Deserialize, Serialize};
 
-/// How far one piece of work has come.
+/// The progress of staging, an installation or a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// `staging`, `installing`, `going back`.
+    /// The operation in progress, such as `staging` or `installing`.
     pub doing: String,
-    /// Of a hundred.
     pub percent: u8,
-    /// The step at work (`Unpacking bash (amd64)`).
+    /// The current step, such as `Unpacking bash (amd64)`.
     pub step: String,
 }

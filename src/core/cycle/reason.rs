@@ -1,45 +1,49 @@
-//! The reason of a failure: short enough to read in `status` or a message, with the failing program's own error.
+//! Builds the reason text for a failure. The text is short enough for `rebootctl status` or a
+//! notification, and quotes the failing program's own error.
 
 use crate::text::{Replacement, cut, one_line, printable};
 
-/// The longest reason: five lines of 100 characters.
+/// The maximum length of a failure reason: five lines of 100 characters.
 pub(crate) const MAX_BYTES: usize = 500;
-/// When two reasons are joined, the first keeps at least this much.
+/// When two failure reasons are joined, the first is never shortened below this length.
 const FIRST_REASON_BYTES: usize = 300;
-/// Room for the last clause of a reason, which names the log.
+/// The space reserved for the last clause of a failure reason, which names the log.
 const LOG_BYTES: usize = 80;
-/// The longest quote of a program's output, and of one line in it.
+/// The maximum length of a quote from a program's output.
 const QUOTE_BYTES: usize = 240;
 const LINE_BYTES: usize = 200;
 const QUOTED_LINES: usize = 4;
-/// Only the end of a program's output is searched for its error.
+/// Only this many lines at the end of a program's output are searched for its error.
 pub const SEARCHED_LINES: usize = 40;
 
-/// A line with one of these is the error, and needs no context.
+/// An output line that contains one of these markers is the fatal error, and is quoted without
+/// context.
 const FATAL_MARKS: [&str; 5] = ["[emerg]", "[crit]", "fatal:", "panic:", "panicked at"];
 const ERROR_MARKS: [&str; 6] = ["error", "fatal", "cannot", "can't", "could not", "invalid"];
-/// How the lines begin with which init tools report that another program has failed.
+/// Prefixes of the lines in which init tools merely report that another program has failed.
 const INIT_TOOL_LINES: [&str; 4] =
     ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
 
-/// `reason` on one line of at most [`MAX_BYTES`].
+/// Returns `reason` as a single line of at most [`MAX_BYTES`].
 #[must_use]
 pub fn limit(reason: &str) -> String {
     shorten(&one_line(reason), MAX_BYTES)
 }
 
-/// `first; link: second`, within the limit, and without the clauses of `second` that `first` has already.
+/// Joins two failure reasons as `first; link: second`, within [`MAX_BYTES`]. Clauses of `second`
+/// that already occur in `first` are dropped.
 #[must_use]
 pub fn followed_by(first: &str, link: &str, second: &str) -> String {
     let is_new = |clause: &&str| !first.split("; ").any(|known| known == *clause);
     let new: Vec<&str> = second.split("; ").filter(is_new).collect();
-    let second = if new.is_empty() { "the same".to_owned() } else { new.join("; ") };
+    let second = if new.is_empty() { "the same failure".to_owned() } else { new.join("; ") };
     let room = MAX_BYTES.saturating_sub(link.len() + "; : ".len());
     let first = shorten(first, room.saturating_sub(second.len()).max(FIRST_REASON_BYTES));
     format!("{first}; {link}: {}", shorten(&second, room.saturating_sub(first.len())))
 }
 
-/// The first distinct `sentences` that fit into `max_bytes`, at least one, and a count of the others.
+/// Joins as many distinct `sentences` as fit into `max_bytes` (at least one), followed by a count
+/// of the rest.
 #[must_use]
 pub fn list(sentences: &[String], max_bytes: usize) -> String {
     let mut seen = std::collections::BTreeSet::new();
@@ -55,8 +59,8 @@ pub fn list(sentences: &[String], max_bytes: usize) -> String {
     }
 }
 
-/// Cuts out the middle. A unit's error is in the first clause of a reason, and a script's error is at the end,
-/// before the log.
+/// Shortens `text` by cutting out its middle. Both ends matter: a unit's error is in the first
+/// clause of a reason, and a script's error is at the end, before the log's name.
 fn shorten(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
@@ -69,9 +73,11 @@ fn shorten(text: &str, max_bytes: usize) -> String {
     format!("{head}{}", tail.unwrap_or_default())
 }
 
-/// The lines of a failed program's `output` that say why it failed; empty if it printed nothing.
+/// Extracts the lines of a failed program's `output` that say why it failed. Returns an empty
+/// string if the program printed nothing.
 ///
-/// That is its fatal error if it marks one, and otherwise its first error and its last lines.
+/// The quote is the line that is marked as fatal, if there is one. Otherwise it is the first error
+/// line and the last lines of output.
 #[must_use]
 pub fn quote(output: &[&str]) -> String {
     let mut lines: Vec<String> = Vec::new();
@@ -103,7 +109,8 @@ pub fn quote(output: &[&str]) -> String {
     chosen.iter().map(|index| lines[*index].as_str()).collect::<Vec<_>>().join("; ")
 }
 
-/// A line without timestamps and terminal controls. `None` if it is empty, or from systemd or its tools.
+/// Strips timestamps and terminal control characters from an output line. Returns `None` if the
+/// line is empty, or comes from systemd or another init tool.
 fn message(line: &str) -> Option<String> {
     let line = line.trim().rsplit('\r').next()?;
     let mut text = match journal_entry(line) {
@@ -119,7 +126,7 @@ fn message(line: &str) -> Option<String> {
     while let Some((_, rest)) = text.split_once(' ').filter(|(word, _)| is_time(word)) {
         text = rest;
     }
-    // nginx's `PID#TID:` would make each repetition of its error differ.
+    // Drop nginx's `PID#TID:`, which would make each repetition of the same error look different.
     let is_process = |word: &str| {
         let ids = word.strip_suffix(':').and_then(|word| word.split_once('#'));
         ids.is_some_and(|(pid, tid)| pid.parse::<u32>().is_ok() && tid.parse::<u32>().is_ok())
@@ -130,7 +137,8 @@ fn message(line: &str) -> Option<String> {
     (!is_noise).then(|| cut(&text, LINE_BYTES))
 }
 
-/// Program and text of `Dec 26 01:15:48 host nginx[410]: text`.
+/// Splits a journal line such as `Dec 26 01:15:48 host nginx[410]: text` into the program and the
+/// text.
 fn journal_entry(line: &str) -> Option<(&str, &str)> {
     let (head, text) = line.split_once("]: ")?;
     match head.split(' ').collect::<Vec<_>>()[..] {

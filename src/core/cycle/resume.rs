@@ -1,4 +1,5 @@
-//! The way in after every start: durable state plus what is observed gives the next effect.
+//! Resumes the state machine each time the agent starts. The stored state and the current boot id
+//! determine the phase to continue in, and its effect.
 
 use super::{
     patience::Patience,
@@ -11,17 +12,18 @@ use crate::{
     time::{BootId, Now},
 };
 
-/// Continues from `state`, found in boot `boot`. Idempotent: what is ordered may have been done, in
-/// part or in full, before the agent died.
+/// Continues from the stored `state`; `boot` is the current boot id. The returned effects are
+/// idempotent, because they may have run, partly or fully, before the agent stopped.
 #[must_use]
 pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
     let rebooted = state.boot_id != *boot;
     let soft = rebooted && state.boot_id.same_kernel(boot);
     if rebooted {
-        // The old monotonic clock is gone, and so is what it timed.
+        // The monotonic clock restarts at boot, so the old deadlines are meaningless.
         state.hold_off = None;
         state.command = None;
-        // In a boot that was to install, nothing has come of it yet.
+        // Keep the back-off count across a boot that was to install the plan: its result is not
+        // known yet.
         if !state.phase.job().is_some_and(|job| job.at_boot) {
             state.in_vain = 0;
         }
@@ -47,7 +49,8 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
     state.phase = match state.phase {
         Phase::Steady | Phase::Probing { .. } => Phase::Steady,
         same @ (Phase::Queued { .. } | Phase::Leaving | Phase::Releasing { .. }) => same,
-        // Interrupted before anything was changed: start over from the queue.
+        // A reboot interrupted the cycle before it changed anything: release the slot and start
+        // over.
         Phase::Preflight { job } if rebooted => Phase::Releasing { job, ended: Ended::GaveBack },
         Phase::Draining { job } | Phase::Recording { job } if rebooted => {
             Phase::Returning { job, ended: Ended::GaveBack }
@@ -59,19 +62,21 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
             Phase::Restoring { job }
         }
         same @ Phase::Running { .. } => same,
-        // Also where it came too late to be waited for.
+        // Fetch the result of the installation during boot, even if the reboot came so late that
+        // the cycle had already failed.
         Phase::Rebooting { job, .. } | Phase::Failed { job, cause: Cause::Reboot, .. }
             if rebooted && job.at_boot =>
         {
             Phase::Applying { job, orders: 0 }
         }
         Phase::Rebooting { job, boot: old, reasons, .. } if old != *boot => {
-            // What a soft-reboot has not answered asks again, and gets a full one.
+            // Reasons that survive a soft-reboot must count again, so that they get a full reboot.
             state.rebooted_for = if old.same_kernel(boot) { Vec::new() } else { reasons };
             Phase::Restoring { job }
         }
         same @ Phase::Rebooting { .. } => same,
-        // Whether it is still that system that runs is to be asked again; how it failed is known.
+        // The reboot may have left the trial image, so check again which image is running. A cycle
+        // that has already failed needs no such check.
         Phase::Deciding { job }
         | Phase::Restoring { job }
         | Phase::Verifying { job, .. }
@@ -90,7 +95,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         same @ (Phase::Deciding { .. } | Phase::Confirming { .. } | Phase::Returning { .. }) => {
             same
         }
-        // Its clocks start again.
+        // Verification starts over with fresh timers.
         Phase::Verifying { job, .. } if rebooted => Phase::Restoring { job },
         Phase::Verifying { job, .. } => {
             Phase::Verifying { job, healthy_since: None, failing: Vec::new() }
@@ -115,7 +120,8 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
     machine.into_step()
 }
 
-/// The reboot that an admin asked for has been made. A soft-reboot is none.
+/// Clears an administrator's reboot request after the reboot has happened. Not called after a
+/// soft-reboot, which does not satisfy the request.
 fn fulfil(state: &mut State) {
     match &mut state.phase {
         Phase::Restoring { job } if job.always_reboot => state.request = None,

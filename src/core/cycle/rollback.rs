@@ -6,32 +6,34 @@ use serde::{Deserialize, Serialize};
 use super::verdict::{Verdict, Word};
 use crate::packages::plan::PlanId;
 
-/// The request. It lasts until the rollback has run, or until it is cancelled.
+/// A request to roll back the last confirmed update. It is kept until the rollback has run or is
+/// cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RollbackRequest {
     /// The update to roll back.
     pub plan: PlanId,
-    /// The cycle's reason: `rollback of nginx, requested by alice`.
+    /// The reason shown for the cycle, such as `rollback of nginx, requested by alice`.
     pub reason: String,
-    /// When it was requested.
+    /// When the rollback was requested.
     pub at: Timestamp,
-    /// When the saved packages expire.
+    /// When the packages that were saved for the rollback expire.
     pub until: Timestamp,
     /// Do not wait for a maintenance window.
     pub now: bool,
-    /// Why the executor has refused it. A refused request is only reported, and not tried again.
+    /// Why the executor refused the rollback. A refused request is only reported, and not tried
+    /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
 }
 
 impl RollbackRequest {
-    /// Whether it still needs a cycle.
+    /// Returns whether the rollback is still to be run, that is, it has not been refused.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.refused.is_none()
     }
 
-    /// The verdict of a refused request.
+    /// Returns the verdict that reports the executor's refusal, if the request was refused.
     #[must_use]
     pub fn refusal(&self) -> Option<Verdict> {
         let text = format!(

@@ -1,4 +1,5 @@
-//! Everything the agent remembers. What is marked `skip` is only an observation; the rest is durable.
+//! The agent's state, including the phases of the update cycle. All of it is persisted in the state
+//! file, except for fields marked `serde(skip)`, which only cache observations.
 
 use std::collections::BTreeMap;
 
@@ -29,380 +30,353 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// Format of the state file; a newer one is refused, never guessed at.
+/// The format version of the state file. The agent refuses to read a newer version.
 pub const SCHEMA: u32 = 1;
-/// Its name, in the folder of the agent.
+/// The name of the state file in the agent's state directory.
 pub const FILE: &str = "state.json";
 
-/// What load balancers are told of a machine that serves.
+/// The status published to load balancers while the machine can serve traffic.
 pub const IN_SERVICE: &str = "in-service";
-/// The same of one that does not.
+/// The status published to load balancers while the machine is out of service.
 pub const DOWN: &str = "down";
 
-/// The agent's state.
+/// Everything that the agent's state machine remembers between events.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct State {
-    /// [`SCHEMA`].
+    /// The format version of the state file ([`SCHEMA`]).
     pub schema: u32,
-    /// Tells the latest request for a slot from those of other machines with the same node id.
+    /// Distinguishes this machine's latest slot request from those of other machines with the same
+    /// node id.
     pub nonce: String,
     /// The machine that this state belongs to. Version 0.1 stored none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// The boot this state was last written in.
+    /// The id of the boot in which this state was last written.
     pub boot_id: BootId,
-    /// Number of the next effect.
+    /// The id that the next effect will get.
     pub next_effect: u64,
-    /// Where in the cycle the node is.
     pub phase: Phase,
-    /// When it got there.
+    /// When the node entered the current phase.
     pub entered: Now,
-    /// The effect of this phase.
+    /// The status of the current phase's effect.
     pub task: Task,
-    /// Checking and staging, which go on beside the cycle.
-    pub supply: Supply,
-    /// A plan that is staged and verified.
+    /// The state of update checks and staging, which run independently of the cycle.
+    #[serde(rename = "supply")] pub supply: Supply,
+    /// The plan that is downloaded, verified and ready to install.
     pub staged: Option<Staged>,
-    /// Is a reboot pending, as the last check saw it?
+    /// Whether a reboot is pending, according to the last check.
     pub reboot_needed: Evidence,
-    /// The reasons of the last reboot made here: the same reasons do not cause another one.
+    /// The reasons for the last reboot. The same reasons do not trigger a second reboot.
     pub rebooted_for: Vec<String>,
-    /// How often that was, and when.
+    /// The count and time of recent reboots, for the reboot rate limit.
     #[serde(default)]
     pub reboots: Reboots,
-    /// What is not finished in the packages, as it was last seen.
+    /// The verdict about half-installed packages or a running package manager, from the last scan.
     #[serde(default)]
     pub unfinished: Option<Verdict>,
-    /// What of it is to be finished here.
+    /// Tracks which half-installed packages lockkeeper still has to try to repair.
     #[serde(default)]
     pub repairs: Repairs,
-    /// An admin's wish for a reboot; fulfilled by nothing but a reboot.
+    /// An administrator's pending reboot request. Only an actual reboot fulfils it.
     pub request: Option<Request>,
-    /// Since when an admin wants to have done at once what is to be done; until nothing is.
+    /// When an administrator asked for pending work to be done without waiting for a maintenance
+    /// window. Cleared when no work is left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at_once: Option<Timestamp>,
-    /// An admin's command that waits for its turn or runs, while its caller is there.
+    #[serde(rename = "at_once")] pub at_once: Option<Timestamp>,
+    /// The `rebootctl run` command that is waiting for a lock slot or running. Cleared when its
+    /// caller disconnects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Command>,
     /// A requested rollback of the last confirmed update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackRequest>,
-    /// The machine held no slot when it last went down.
+    /// Set if the machine held no lock slot when it last went down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
-    /// Plans that failed on this node: never tried again by themselves.
+    /// Plans that failed on this node. They are never retried automatically.
     pub denied: BTreeMap<PlanId, Denied>,
-    /// Do not try before this, and why.
+    /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<HoldOff>,
-    /// How often in a row a node was taken out of service, and nothing came of it.
+    /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
+    /// back-off.
     #[serde(default)]
-    pub in_vain: u32,
-    /// What is still starting, as seen in this phase.
+    #[serde(rename = "in_vain")] pub in_vain: u32,
+    /// The workloads that are still starting, as observed in the current phase.
     #[serde(default)]
-    pub patience: Patience,
-    /// An update that could not be installed, and waits.
+    #[serde(rename = "patience")] pub patience: Patience,
+    /// An update that is still pending because its installation was refused.
     #[serde(default)]
     pub refused: Option<Refused>,
-    /// The last cycle that ended.
+    /// The result of the most recently finished cycle.
     pub last: Option<LastCycle>,
-    /// The last rollback's notes. Not part of `last`: the next cycle may follow within a minute.
+    /// The last rollback's notes. Kept apart from `last`, because the next cycle may overwrite that
+    /// within a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_notes: Option<Verdict>,
-    /// The lock store as last seen.
+    /// The last snapshot of the lock store. Not persisted.
     #[serde(skip)]
     pub store: StoreSeen,
 }
 
-/// Where in the cycle the node is. From `Preflight` to `Failed` it holds a slot.
+/// The node's position in the update cycle. From `Preflight` to `Failed`, the node holds a lock
+/// slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum Phase {
-    /// Nothing disturbs the node and nothing is queued.
+    /// The node is in service, and is not queued for a lock slot.
     Steady,
-    /// About to queue: looking for blockers.
+    /// Checking for blockers before joining the queue.
     Probing {
-        /// What for.
         job: Job,
     },
-    /// In the queue for a slot.
+    /// Waiting in the queue for a lock slot.
     Queued {
-        /// What for.
         job: Job,
     },
-    /// Taking the ticket back.
+    /// Removing this node's ticket from the queue.
     Leaving,
-    /// Slot held; looking for blockers again.
+    /// Checking for blockers again, now with the lock slot held.
     Preflight {
-        /// What for.
         job: Job,
     },
-    /// Publishing "draining", waiting.
+    /// Taking the node out of service, and waiting for load balancers and drain hooks.
     Draining {
-        /// What for.
         job: Job,
     },
-    /// Writing down what is running.
+    /// Recording which workloads are running.
     Recording {
-        /// What for.
         job: Job,
     },
-    /// Waiting for the end of an admin's command.
+    /// Waiting for a `rebootctl run` command to finish.
     Running {
-        /// What for.
         job: Job,
     },
-    /// Installing; or, after the boot made for that, seeing what has come of it.
+    /// Installing the plan, or fetching the result of an installation during boot.
     Applying {
-        /// What for.
         job: Job,
-        /// How often the apply was ordered, counted up to the most it may be.
-        orders: u32,
+        /// How often the installation effect was issued. Saturates at the attempt limit.
+        #[serde(rename = "orders")] orders: u32,
     },
-    /// Reading whether a reboot is needed.
+    /// Checking whether a reboot is needed.
     Deciding {
-        /// What for.
         job: Job,
     },
-    /// A reboot is wanted, requested, or under way.
+    /// A reboot is about to be requested, or has been requested and has not happened yet.
     Rebooting {
-        /// What for.
         job: Job,
-        /// The boot to leave.
+        /// The id of the boot that the reboot ends.
         boot: BootId,
-        /// Why.
         reasons: Vec<String>,
-        /// How often it was requested.
+        /// How often the reboot has been requested so far.
         requests: u32,
     },
-    /// Starting what was running and is not.
+    /// Starting the recorded workloads that are no longer running.
     Restoring {
-        /// What for.
         job: Job,
     },
-    /// Watching the node's health.
+    /// Polling the node's health until it has settled or the timeout expires.
     Verifying {
-        /// What for.
         job: Job,
-        /// Healthy without a break since.
+        /// Since when the node has been continuously healthy.
         healthy_since: Option<Mono>,
-        /// What was wrong at the last look.
+        /// The failures that the last health poll found.
         failing: Vec<String>,
     },
-    /// Making the new state the good one.
+    /// Making the update permanent, and cleaning up after it.
     Confirming {
-        /// What for.
         job: Job,
     },
-    /// Putting a drained node back into service, before the slot is given back.
+    /// Putting the drained node back into service, before the lock slot is released.
     Returning {
-        /// What for.
         job: Job,
-        /// How the cycle ended.
         ended: Ended,
     },
-    /// Giving the slot back.
+    /// Releasing the lock slot.
     Releasing {
-        /// What for.
         job: Job,
-        /// How the cycle ended.
         ended: Ended,
     },
-    /// Going back to the packages from before.
+    /// Rolling back to the previous packages or system image.
     Undoing {
-        /// What for.
         job: Job,
-        /// What failed.
         cause: Cause,
-        /// In words.
+        /// A human-readable reason for the rollback.
         reason: String,
-        /// The halt is published.
+        /// Whether the group's halt has been written to the lock store, or is not needed.
         halted: bool,
-        /// How often the rollback was ordered, counted up to the most it may be.
-        orders: u32,
+        /// How often the rollback effect was issued. Saturates at the attempt limit.
+        #[serde(rename = "orders")] orders: u32,
     },
-    /// The update failed: the slot is kept and the group halted.
+    /// The update failed. The node keeps its lock slot and halts the group.
     Failed {
-        /// What for.
         job: Job,
-        /// What failed.
         cause: Cause,
-        /// In words.
+        /// A human-readable description of the failure.
         reason: String,
-        /// The halt is published.
+        /// Whether the group's halt has been written to the lock store.
         halted: bool,
-        /// Healthy again since.
+        /// Since when the failed node has been continuously healthy again.
         healthy_since: Option<Mono>,
     },
 }
 
-/// The effect of the phase.
+/// The status of the current phase's effect: due, running, or scheduled for later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum Task {
-    /// Not ordered yet.
+    /// The effect has not been issued yet.
     #[default]
     Due,
-    /// Ordered; the answer is awaited.
+    /// The effect has been issued, and its outcome has not arrived yet.
     Running {
-        /// Its number.
         id: EffectId,
-        /// How often it failed before.
+        /// How many earlier attempts at this effect have failed.
         tries: u32,
-        /// When the first of those failures was.
+        /// When the effect first failed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         since: Option<Timestamp>,
     },
-    /// To be ordered again.
+    /// The effect will be issued again later, as a retry or as the next poll.
     Later {
-        /// When.
         at: Mono,
-        /// How often it failed so far.
+        /// How many attempts at this effect have failed so far.
         tries: u32,
-        /// What went wrong the last time; empty when nothing did.
+        /// The error from the last attempt. Empty if the effect is only being polled.
         error: String,
-        /// Since when it fails.
+        /// When the effect first failed.
         since: Timestamp,
     },
 }
 
-/// Checking and staging.
+/// The state of update preparation: checking for updates, and staging them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Supply {
-    /// What runs now.
     pub task: SupplyTask,
-    /// When the next check is due; when it was begun, while one runs.
+    /// When the next update check is due. While a check is running, the time at which it started.
     pub next_check: Mono,
-    /// A check was requested, and none has begun since. A running check does not count: it may have read the
-    /// archive before the request.
+    /// An update check was requested, and none has started since. A check that was already running
+    /// does not count: it may have read the archive before the request.
     #[serde(default, skip_serializing_if = "is_false")]
     pub requested: bool,
-    /// Checks begun so far.
+    /// The number of update checks started so far. Also seeds the jitter of the check interval.
     pub checks: u64,
-    /// Failures since the last success.
+    /// The number of consecutive failures to check or stage.
     pub failures: u32,
-    /// What fails.
+    /// Why checking or staging is currently failing or postponed.
     pub problem: Option<Verdict>,
-    /// Last successful check.
+    /// When the last successful update check finished.
     pub last_ok: Option<Timestamp>,
-    /// What the channel offered then.
+    /// The plan that the last successful check offered.
     pub offered: Option<PlanId>,
-    /// What had a newer version then and is left as it is.
+    /// Packages that had a newer version at the last check but are not being upgraded.
     #[serde(default)]
     pub kept_back: Vec<KeptBack>,
-    /// Since when security updates among them do not come by themselves.
+    /// Since when security updates have been kept back for reasons that need an administrator's
+    /// action.
     #[serde(default)]
-    pub hole_since: Option<Timestamp>,
-    /// When the channel wants to be looked at again.
+    #[serde(rename = "hole_since")] pub hole_since: Option<Timestamp>,
+    /// The release channel's hints for scheduling the next check.
     #[serde(default)]
-    pub again: Again,
+    #[serde(rename = "again")] pub again: Again,
 }
 
-/// What the supply side does now.
+/// The update check or staging that is currently running, if any.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum SupplyTask {
-    /// Nothing.
     Idle,
-    /// A check runs.
     Checking {
-        /// Its number.
         id: EffectId,
     },
-    /// A plan is being staged.
     Staging {
-        /// Its number.
         id: EffectId,
-        /// Which.
         plan: Plan,
-        /// The rules it was chosen by.
+        /// Identifies the package selection rules that produced the plan.
         #[serde(default)]
         choice: String,
     },
 }
 
-/// A staged plan.
+/// A plan that is downloaded, verified and ready to install.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Staged {
-    /// The plan.
     pub plan: Plan,
-    /// Staged when.
+    /// When staging finished.
     pub at: Timestamp,
-    /// The rules it was chosen by ([`super::policy::Policy::choice`]).
+    /// Identifies the package selection rules that produced the plan
+    /// ([`super::policy::Policy::selection_rules_id`]).
     #[serde(default)]
     pub choice: String,
 }
 
-/// An admin's wish for a reboot.
+/// An administrator's request for a reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
-    /// When it was asked.
+    /// When the reboot was requested.
     pub at: Timestamp,
-    /// Without waiting for a window.
+    /// Do not wait for a maintenance window.
     pub now: bool,
-    /// Only to see what survives it.
+    /// Install nothing: the reboot only tests whether all workloads come back.
     #[serde(default, skip_serializing_if = "is_false")]
     pub rehearsal: bool,
 }
 
-/// A plan that failed here.
+/// Why and when a plan failed on this node. The plan is not retried until an administrator allows
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Denied {
-    /// Why.
     pub reason: String,
-    /// When.
     pub at: Timestamp,
 }
 
-/// An update that was to be installed, and was refused before anything was changed.
+/// An update whose installation was refused before anything was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Refused {
-    /// Why, in the words of whoever refused the last time.
+    /// The most recent reason for the refusal, as given by the hook or program that refused.
     pub why: String,
-    /// No update was installed since.
+    /// When the update was first refused. No update has been installed since.
     pub since: Timestamp,
-    /// Its packages.
+    /// The packages of the refused update.
     pub packages: Vec<KeptBack>,
 }
 
-/// A pause the agent gives itself.
+/// A pause before the agent's next attempt to start a cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HoldOff {
-    /// Until then.
     pub until: Mono,
-    /// Because of this.
+    /// The verdict that ended the last attempt, and caused the pause.
     pub why: Verdict,
 }
 
-/// The last cycle that ended.
+/// The result of the most recently finished cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastCycle {
-    /// How.
     pub ended: Ended,
-    /// When.
+    /// When the cycle ended.
     pub at: Timestamp,
-    /// The plan it was about.
+    /// The plan that the cycle was to install or roll back.
     pub plan: Option<PlanId>,
-    /// Somebody has taken the machine as it was.
+    /// Set if an administrator accepted the machine despite failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<Accepted>,
-    /// It was a rehearsal, and everything came back.
+    /// The cycle was a reboot rehearsal, and all workloads came back.
     #[serde(default, skip_serializing_if = "is_false")]
     pub rehearsal: bool,
 }
 
-/// The lock store as last seen.
+/// The agent's latest observation of the lock store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StoreSeen {
-    /// The last good look.
+    /// The lock groups, as of the last successful read.
     pub view: Option<Views>,
-    /// When that was.
+    /// When the lock store was last read successfully.
     pub at: Option<Timestamp>,
-    /// Why it cannot be seen now, and since when.
+    /// The current error from reading the lock store, and when the errors began.
     pub error: Option<(String, Timestamp)>,
 }
 
 impl State {
-    /// The state of a fresh installation.
+    /// Returns the state of a fresh installation.
     #[must_use]
     pub fn new(nonce: String, boot_id: BootId, now: Now) -> Self {
         Self {
@@ -451,7 +425,7 @@ impl State {
 }
 
 impl State {
-    /// How far the turn of `caller`'s command has come.
+    /// Returns the progress of the `rebootctl run` request made by `caller`.
     #[must_use]
     pub fn turn(&self, caller: &Caller) -> Turn {
         let waits = self.command.as_ref().is_some_and(|command| command.caller == *caller);
@@ -465,7 +439,8 @@ impl State {
         }
     }
 
-    /// The outage to remember when the agent finds this state in `boot`.
+    /// Returns the outage to record when the agent starts with this state in `boot`. A reboot
+    /// without a lock slot counts as an outage.
     #[must_use]
     pub fn outage_in(&self, boot: &BootId, now: Timestamp) -> Option<Outage> {
         if self.boot_id == *boot {
@@ -474,8 +449,8 @@ impl State {
         self.phase.held().is_none().then_some(Outage { back: now, confirmed: false })
     }
 
-    /// Updates may be looked for: nothing of ours changes the machine. One that has failed goes on looking,
-    /// since a newer version is often the cure.
+    /// Returns whether update checks may run, which requires that no cycle is changing the machine.
+    /// A failed machine keeps checking, because a newer version often fixes the failure.
     #[must_use]
     pub fn may_check(&self) -> bool {
         match &self.phase {
@@ -486,7 +461,7 @@ impl State {
 }
 
 impl Phase {
-    /// Stable word for the phase.
+    /// Returns the phase's stable name, as shown in status output and passed to hooks.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -511,7 +486,7 @@ impl Phase {
         }
     }
 
-    /// What it is about, if it is about anything.
+    /// Returns the job of the current cycle, whether or not the node holds a lock slot yet.
     #[must_use]
     pub fn job(&self) -> Option<&Job> {
         match self {
@@ -520,7 +495,7 @@ impl Phase {
         }
     }
 
-    /// The job of a cycle that holds a slot.
+    /// Returns the current job if the node holds a lock slot in this phase, and `None` otherwise.
     #[must_use]
     pub fn held(&self) -> Option<&Job> {
         match self {
@@ -542,7 +517,8 @@ impl Phase {
         }
     }
 
-    /// The way out of a cycle that holds a slot and has changed nothing yet.
+    /// Returns the phase that cancels this cycle. Returns `None` unless the cycle holds a lock slot
+    /// and has not changed anything yet.
     #[must_use]
     pub fn called_off(self) -> Option<Self> {
         let ended = Ended::GaveBack;
@@ -555,7 +531,7 @@ impl Phase {
         }
     }
 
-    /// What load balancers should think of the node: `in-service`, `draining` or `down`.
+    /// Returns the status to publish to load balancers: `in-service`, `draining` or `down`.
     #[must_use]
     pub fn service(&self) -> &'static str {
         match self {

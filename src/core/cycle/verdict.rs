@@ -1,41 +1,45 @@
-//! Why things are as they are: a stable word for machines, a sentence for people.
+//! A verdict says why the agent is acting or waiting. It has a stable code for scripts and a
+//! sentence for administrators.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// How much a verdict concerns whoever looks after the machine: does it keep updates away?
+/// How urgently a verdict needs an administrator's attention, judged by whether it keeps updates
+/// from being installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
-    /// Not at all: there is nothing to do, something is being done, or the machine waits for its time, for its
-    /// turn, or because somebody wants it so.
+    /// Normal operation: the machine is idle, is making progress, or is waiting for a window, for a
+    /// lock slot or on purpose.
     None,
-    /// Somebody is busy, or something fails now and then: trouble once it has gone on for a day.
+    /// A temporary blocker or an intermittent failure. It counts as a problem after it has lasted a
+    /// day.
     Later,
-    /// Something is wrong that may fix itself: worth a warning at once, and trouble after a day.
+    /// A fault that may clear by itself. It gets a warning immediately, and counts as a problem
+    /// after a day.
     Soon,
-    /// Nothing goes on until somebody does something.
+    /// Updates are stuck until an administrator acts.
     Now,
 }
 
-macro_rules! words {
+macro_rules! verdict_codes {
     ($($word:ident = $code:literal, $concern:ident;)*) => {
-        /// Every word that a verdict may have; docs/verdicts.md says what each means.
+        /// The stable code of a verdict. docs/verdicts.md explains each one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Word {
             $(#[doc = concat!("`", $code, "`")] $word,)*
         }
 
         impl Word {
-            /// All of them.
+            /// All verdict codes.
             pub const ALL: &[Self] = &[$(Self::$word),*];
 
-            /// As it is written.
+            /// Returns the code as it appears in output, such as `window-closed`.
             #[must_use]
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$word => $code,)* }
             }
 
-            /// Whether it keeps updates away.
+            /// Returns how urgently a verdict with this code needs an administrator's attention.
             #[must_use]
             pub const fn concern(self) -> Concern {
                 match self { $(Self::$word => Concern::$concern,)* }
@@ -44,7 +48,7 @@ macro_rules! words {
     };
 }
 
-words! {
+verdict_codes! {
     NotChecked = "not-checked", None;
     Checking = "checking", None;
     Staging = "staging", None;
@@ -143,38 +147,38 @@ words! {
     Retrying = "retrying", None;
 }
 
-/// One reason, as CLI, D-Bus and journal show it.
+/// One reason why the agent is acting or waiting, as shown by the CLI, D-Bus and the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Stable word (`window-closed`); docs/verdicts.md lists them all.
+    /// The stable verdict code, such as `window-closed`. docs/verdicts.md lists all codes.
     pub code: String,
-    /// The sentence.
+    /// The explanation for administrators.
     pub text: String,
-    /// Since when, if that is known.
+    /// Since when the verdict has applied, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
 }
 
 impl Verdict {
-    /// A verdict without a time.
+    /// Creates a verdict without a start time.
     #[must_use]
     pub fn new(word: Word, text: impl Into<String>) -> Self {
         Self { code: word.code().to_owned(), text: text.into(), since: None }
     }
 
-    /// Its word; `None` when it comes from a newer version.
+    /// Parses the verdict's code. Returns `None` for an unknown code, which comes from a newer
+    /// version of lockkeeper.
     #[must_use]
     pub fn word(&self) -> Option<Word> {
         Word::ALL.iter().copied().find(|word| word.code() == self.code)
     }
 
-    /// Whether it has this word.
     #[must_use]
     pub fn is(&self, word: Word) -> bool {
         self.code == word.code()
     }
 
-    /// The same verdict with a time.
+    /// Sets the time since which the verdict has applied.
     #[must_use]
     pub fn since(mut self, at: Timestamp) -> Self {
         self.since = Some(at);

@@ -1,4 +1,5 @@
-//! What is remembered of reboots by kexec, and which kernel is not to be started so because of it.
+//! The persistent history of kexec reboots. It lets the executor fall back to a full reboot for a
+//! kernel that has failed to boot through kexec before.
 
 use std::collections::BTreeSet;
 
@@ -6,33 +7,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::BootId;
 
-/// Format of the stored [`Note`].
+/// The format version of the stored [`KexecHistory`].
 pub const SCHEMA: u32 = 2;
 
-/// What is written down: before a reboot by kexec is asked for, and when it is seen what came of it.
+/// The history of kexec attempts. It is written before each kexec reboot is requested, and updated
+/// once the result is known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[serde(from = "StoredKexecHistory")]
 pub struct Note {
-    /// [`SCHEMA`].
     schema: u32,
-    /// The last one that was asked for, until the boot after it.
-    asked: Option<Asked>,
-    /// The files of kernels that were to be started so, and did not come up.
+    /// The latest kexec request. It is kept until the next boot shows its result.
+    #[serde(rename = "asked")] asked: Option<Asked>,
+    /// The paths of kernels that failed to boot through kexec.
     failed: BTreeSet<String>,
 }
 
-/// One that was asked for.
+/// A requested kexec reboot whose result is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Asked {
-    /// The kernel's id of the boot that it was to end.
+    /// The kernel's boot id at the time of the request.
     boot: BootId,
-    /// The file of the kernel that was to be started.
+    /// The path of the kernel to boot.
     kernel: String,
-    /// That kernel is not loaded any more: however this boot ends, it says nothing of it.
+    /// The kernel was unloaded again, so the next boot says nothing about whether it works with
+    /// kexec.
     withdrawn: bool,
 }
 
-/// Notes as they are found. The first format knew one kernel: it was asked for, or it had failed.
+/// Both on-disk formats of the kexec history. Version 1 tracked a single kernel, which was either
+/// pending or failed.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
@@ -58,40 +61,41 @@ impl Default for Note {
     }
 }
 
-/// Why a kernel is not started by kexec.
+/// Why the kexec history rules out booting a kernel through kexec.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KexecObstacle {
-    /// An earlier request in this boot had no effect.
-    #[error("a reboot by kexec was asked for in this boot, and did not come")]
+    /// An earlier kexec request in this boot had no effect.
+    #[error("a kexec reboot was already requested in this boot, and did not happen")]
     AlreadyRequested,
-    /// The kernel in this file failed to start by kexec.
-    #[error("{0} did not come up by kexec the last time")]
+    /// The kernel at this path has failed to boot through kexec before.
+    #[error("{0} failed to boot through kexec last time")]
     FailedBefore(String),
 }
 
-/// What started the running kernel.
+/// How the running kernel was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartedBy {
-    /// The firmware and the boot loader.
+    /// A normal boot through the firmware and the boot loader.
     BootLoader,
-    /// The previous kernel.
+    /// The previous kernel started this one through kexec.
     Kexec,
 }
 
 impl Note {
-    /// Whether it says nothing.
+    /// Returns whether the history has neither a pending request nor a failed kernel.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.asked.is_none() && self.failed.is_empty()
     }
 
-    /// Notes that a kernel is about to be loaded in the boot `boot`.
+    /// Records that `kernel` is about to be loaded for kexec during `boot`.
     #[must_use]
     pub fn asking(self, boot: BootId, kernel: String) -> Self {
         Self { asked: Some(Asked { boot, kernel, withdrawn: false }), ..self }
     }
 
-    /// What has come of it, as the boot `now` tells.
+    /// Resolves a kexec request from an earlier boot. Its kernel counts as failed if the current
+    /// boot did not come through kexec, unless the request was withdrawn.
     #[must_use]
     pub fn seen_from(mut self, now: &BootId, started_by: StartedBy) -> Self {
         let over = self.asked.take_if(|asked| asked.boot != *now);
@@ -100,13 +104,14 @@ impl Note {
         self
     }
 
-    /// Whether the kernel that was asked for in this boot may still be loaded.
+    /// Returns whether a kernel that was loaded for kexec during this boot may still be loaded.
     #[must_use]
     pub fn may_be_loaded(&self, now: &BootId) -> bool {
         self.asked.as_ref().is_some_and(|asked| asked.boot == *now && !asked.withdrawn)
     }
 
-    /// The kernel is not loaded any more. In this boot none is asked for again.
+    /// Records that the kernel was unloaded. The request stays in the history, so kexec is not
+    /// tried again in this boot.
     #[must_use]
     pub fn withdrawn(mut self) -> Self {
         if let Some(asked) = &mut self.asked {
@@ -115,13 +120,15 @@ impl Note {
         self
     }
 
-    /// Nothing was asked for after all, and the kernel is not loaded any more.
+    /// Forgets the pending kexec request, for use when the kernel was unloaded and no reboot was
+    /// requested after all.
     #[must_use]
     pub fn taken_back(self) -> Self {
         Self { asked: None, ..self }
     }
 
-    /// Why a kernel is not to be started by kexec in the boot `now`.
+    /// Returns why `kernel` must not be booted through kexec from the current boot, if there is a
+    /// reason.
     #[must_use]
     pub fn against(&self, now: &BootId, kernel: &str) -> Option<KexecObstacle> {
         if self.asked.as_ref().is_some_and(|asked| asked.boot == *now) {

@@ -1,4 +1,4 @@
-//! Whether a reboot is needed, of which kind, and how often one is allowed.
+//! Reboot decisions: whether a reboot is needed, which kind to use, and how often one is allowed.
 
 pub mod kexec;
 pub mod reason;

@@ -1,33 +1,33 @@
-//! Why a machine needs a reboot. State files and JSON keep a reason as its sentence, so only this file
-//! writes and reads those sentences, and their wording is part of the stored format.
+//! The reasons why a machine needs a reboot. State files and JSON store each reason as a sentence,
+//! so the wording is part of the stored format, and only this module formats and parses it.
 
 use std::fmt;
 
 const PACKAGE: &str = " asks for a reboot";
 const SERVICE: &str = " still uses files that were replaced";
 
-/// One reason for a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason<'a> {
-    /// This package asks for it.
+    /// The named package requires a reboot.
     Package(&'a str),
-    /// This service uses replaced files and cannot be restarted.
+    /// The named service uses replaced files and cannot be restarted.
     Service(&'a str),
-    /// The next boot starts another kernel.
+    /// The next boot will start a different kernel.
     Kernel {
-        /// Its release.
+        /// The release of the kernel that the next boot will start.
         next: &'a str,
-        /// Its package's version, where only that differs from the running kernel.
+        /// The new kernel's package version. Set only if the release is the same as the running
+        /// kernel's.
         version: Option<&'a str>,
-        /// The release or version that runs.
+        /// The release or package version of the running kernel.
         running: &'a str,
     },
-    /// Anything else, such as microcode.
+    /// Any other reboot reason, such as a microcode update.
     Other(&'a str),
 }
 
 impl<'a> Reason<'a> {
-    /// The reason that a stored sentence stands for.
+    /// Parses a stored reason sentence. Unrecognised text becomes [`Self::Other`].
     #[must_use]
     pub fn read(sentence: &'a str) -> Self {
         let package = sentence.strip_suffix(PACKAGE).map(Self::Package);

@@ -1,5 +1,5 @@
-//! How a reboot is made: of the whole machine, of kernel and userspace without firmware and boot loader
-//! (kexec), or of all that runs on the kernel (a soft-reboot).
+//! Chooses the kind of reboot: a full reboot, kexec (a new kernel, skipping firmware and boot
+//! loader), or a soft-reboot (userspace only).
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +10,9 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// Packages that ask for a reboot because of programs that run, and of nothing below them. What is
-/// not here may be a kernel, microcode, firmware, a boot loader, or a part of the initramfs.
+/// Packages that require a reboot only to restart userspace programs, so a soft-reboot is enough.
+/// Any package not listed here might be a kernel, microcode, firmware, a boot loader, or part of
+/// the initramfs.
 const USERSPACE: [&str; 18] = [
     "dbus",
     "dbus-broker",
@@ -33,27 +34,26 @@ const USERSPACE: [&str; 18] = [
     "systemd-sysv",
 ];
 
-/// Packages that ask for a reboot because of the kernel: by name, or by how the name begins.
+/// Packages that require a reboot only to load a new kernel, so kexec is enough.
 const KERNEL: [&str; 1] = ["linux-base"];
 const KERNELS: [&str; 2] = ["linux-image-", "linux-modules-"];
 
-/// Which short ways the admin allows.
+/// The faster alternatives to a full reboot that the administrator allows (`reboot.fast`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fast {
-    /// None: the machine is rebooted. The default.
+    /// Always do a full reboot. This is the default.
     Never,
-    /// A soft-reboot, where it is enough.
+    /// Use a soft-reboot when restarting userspace is enough.
     SoftReboot,
-    /// The same, and where it is not: a reboot by kexec, where that is.
+    /// Use a soft-reboot when that is enough, and otherwise kexec when a new kernel is enough.
     Kexec,
 }
 
 impl Fast {
-    /// Every choice.
     pub const ALL: [Self; 3] = [Self::Never, Self::SoftReboot, Self::Kexec];
 
-    /// Its word in configuration files.
+    /// Returns the value as it is written in configuration files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -64,59 +64,62 @@ impl Fast {
     }
 }
 
-/// How a reboot is made, and why so.
+/// The kind of reboot that was chosen: full, kexec or soft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// The whole machine, firmware and kernel as well.
+    /// A normal reboot through the firmware and the boot loader.
     Full {
-        /// Why no less is enough.
+        /// Why a faster kind of reboot cannot be used.
         why: String,
     },
-    /// Kernel and userspace: the running kernel starts another one.
+    /// The running kernel starts the new kernel directly, skipping the firmware and the boot
+    /// loader.
     Kexec {
-        /// The file that is started.
+        /// The path of the kernel to boot.
         kernel: String,
     },
-    /// Userspace alone.
+    /// A systemd soft-reboot, which restarts only userspace.
     Soft,
 }
 
 impl Way {
-    /// What people should know of it.
+    /// Returns the verdict that tells administrators which kind of reboot is planned, and why.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         match self {
             Self::Full { why } => {
-                Verdict::new(Word::RebootFull, format!("the reboot is to be a full one: {why}"))
+                Verdict::new(Word::RebootFull, format!("a full reboot will be used: {why}"))
             }
             Self::Kexec { kernel } => Verdict::new(
                 Word::RebootKexec,
                 format!(
-                    "the reboot is to be one by kexec, of {kernel}: nothing below the kernel asks for it"
+                    "the reboot will use kexec to start {kernel}: no change requires going through the firmware"
                 ),
             ),
             Self::Soft => Verdict::new(
                 Word::RebootSoft,
-                "the reboot is to be a soft-reboot: nothing below userspace asks for it",
+                "a soft-reboot will be used: only userspace needs to restart",
             ),
         }
     }
 }
 
-/// What is known of a reboot that is wanted.
+/// The facts about a pending reboot from which its kind is chosen.
 #[derive(Clone, Debug)]
 pub struct Known<'a> {
-    /// What packages, and the root file system, ask for.
+    /// The reboot reasons that come from packages and from the root file system.
     pub packages: &'a Evidence,
-    /// What services ask for that use old files.
+    /// The reboot reasons that come from services that still use replaced files.
     pub services: &'a Evidence,
-    /// The reasons of the last soft-reboot of this kernel, where it has not come or did not help.
+    /// The reasons for the last soft-reboot under this kernel, if that soft-reboot did not happen
+    /// or did not help.
     pub tried: &'a [String],
-    /// An admin asks for it.
+    /// Whether an administrator requested the reboot.
     pub by_hand: bool,
 }
 
-/// The way of a reboot, by what is known. `obstacle`: what of the machine is against a soft-reboot.
+/// Chooses between a soft-reboot and a full reboot. `obstacle` is the reason why this machine
+/// cannot soft-reboot, if there is one.
 #[must_use]
 pub fn way(known: &Known<'_>, obstacle: Option<String>) -> Way {
     match full(known).or(obstacle) {
@@ -125,8 +128,8 @@ pub fn way(known: &Known<'_>, obstacle: Option<String>) -> Way {
     }
 }
 
-/// What becomes of a reboot that would be a full one, where kexec is allowed. `next`: the file of the
-/// kernel that would be started, or what is against it.
+/// Replaces a full reboot with kexec if all reboot reasons concern the kernel or userspace. `next`
+/// is the path of the kernel to boot, or the reason why kexec cannot be used.
 #[must_use]
 pub fn by_kexec(way: Way, known: &Known<'_>, next: Result<String, String>) -> Way {
     if way == Way::Soft {
@@ -134,7 +137,7 @@ pub fn by_kexec(way: Way, known: &Known<'_>, next: Result<String, String>) -> Wa
     }
     let beyond = |reason: Reason<'_>| !of_userspace(reason) && !of_kernel(reason);
     match unclear(known)
-        .or_else(|| other(known, beyond, "the firmware may have a part in it"))
+        .or_else(|| other(known, beyond, "the firmware may be involved"))
         .map_or(next, Err)
     {
         Ok(kernel) => Way::Kexec { kernel },
@@ -142,35 +145,36 @@ pub fn by_kexec(way: Way, known: &Known<'_>, next: Result<String, String>) -> Wa
     }
 }
 
-/// Why nothing less than a full reboot is enough.
+/// Returns why a soft-reboot is not enough, or `None` if it is.
 fn full(known: &Known<'_>) -> Option<String> {
     let beyond = |reason: Reason<'_>| !of_userspace(reason);
-    let why = unclear(known).or_else(|| other(known, beyond, "userspace alone may not be enough"));
+    let why = unclear(known).or_else(|| other(known, beyond, "restarting userspace may not be enough"));
     why.or_else(|| {
         (known.tried == reasons(known))
-            .then(|| "a soft-reboot was asked for because of the same, and did not help".to_owned())
+            .then(|| "a soft-reboot was already requested for the same reasons, and did not help".to_owned())
     })
 }
 
-/// What keeps from judging by reasons at all.
+/// Returns why the kind of reboot cannot be derived from the reboot reasons: an administrator
+/// requested it, or the reasons are unknown or empty.
 fn unclear(known: &Known<'_>) -> Option<String> {
     if known.by_hand {
-        return Some("an admin asks for it".to_owned());
+        return Some("an administrator requested the reboot".to_owned());
     }
     if let Evidence::Unknown { why } = known.packages {
-        return Some(format!("what asks for it is not known: {why}"));
+        return Some(format!("cannot determine why the reboot is needed: {why}"));
     }
-    reasons(known).is_empty().then(|| "nothing is known that asks for it".to_owned())
+    reasons(known).is_empty().then(|| "nothing is known to require the reboot".to_owned())
 }
 
-/// The first reason that lies beyond a short way.
+/// Finds the first reboot reason that matches `needs_more`, and returns it prefixed with `why`.
 fn other(known: &Known<'_>, beyond: impl Fn(Reason<'_>) -> bool, why: &str) -> Option<String> {
     let reasons = reasons(known);
     let reason = reasons.iter().find(|reason| beyond(Reason::read(reason)))?;
     Some(format!("{why}: {reason}"))
 }
 
-/// All that asks for the reboot.
+/// Returns all reboot reasons, from both packages and services.
 #[must_use]
 pub fn reasons(known: &Known<'_>) -> Vec<String> {
     let of = |evidence: &Evidence| match evidence {
@@ -198,7 +202,8 @@ fn of_userspace(reason: Reason<'_>) -> bool {
     }
 }
 
-/// The id of a boot, of which `soft_reboots` have started userspace again.
+/// Builds a [`BootId`] from the kernel's boot id and the number of soft-reboots since the kernel
+/// started.
 #[must_use]
 pub fn boot(kernel: &str, soft_reboots: u64) -> BootId {
     BootId(if soft_reboots == 0 { kernel.to_owned() } else { format!("{kernel}+{soft_reboots}") })
@@ -302,9 +307,9 @@ mod tests {
             "kernel-core 6.9-1 was installed since this boot",
         ] {
             let said = why(decided(&[&kernel, reason], false, NEXT));
-            assert_eq!(said, format!("the firmware may have a part in it: {reason}"));
+            assert_eq!(said, format!("the firmware may be involved: {reason}"));
         }
-        // What is enough without a kernel stays so; what did not help gets one.
+        // A soft-reboot stays preferred over kexec, unless an earlier soft-reboot did not help.
         assert_eq!(decided(&[DBUS], false, NEXT), Way::Soft);
         let (packages, no, tried) = (yes(&[DBUS]), Evidence::No, [DBUS.to_owned()]);
         let known = Known { packages: &packages, services: &no, tried: &tried, by_hand: false };

@@ -1,4 +1,5 @@
-//! How often this machine may be rebooted by itself: whatever asks for reboots, they have an end.
+//! Rate-limits automatic reboots, so that software that keeps requesting a reboot cannot cause a
+//! reboot loop.
 
 use std::time::Duration;
 
@@ -9,44 +10,43 @@ use crate::{
     time::{BootId, Now},
 };
 
-/// Without an update in between the next one comes no sooner.
+/// The minimum time between automatic reboots when no update was installed in between.
 const APART: Duration = Duration::from_secs(3600);
-/// And after so many there is none without a person.
+/// After this many automatic reboots without an update, only an administrator can request another.
 const MOST: u32 = 3;
 
-/// The reboots made here since the last update.
+/// The reboots of this machine since its last update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Reboots {
-    /// How many; those that a person asked for do not count.
+    /// The number of automatic reboots. Reboots that an administrator requested do not count.
     pub count: u32,
-    /// Where the last one led to, whoever asked for it.
+    /// The boot that followed the last reboot, whether that was automatic or requested.
     pub last: Option<Arrival>,
-    /// What was installed when a check last looked ([`Unfinished::installed`]).
-    ///
-    /// [`Unfinished::installed`]: crate::core::packages::unfinished::Unfinished::installed
+    /// Identifies the set of installed packages at the last scan, so that updates by other tools
+    /// are noticed.
     pub installed: Option<String>,
 }
 
-/// The beginning of a boot.
+/// The boot that followed a reboot, and when the agent started in it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Arrival {
-    /// Which.
     pub boot: BootId,
-    /// When the agent was there.
+    /// When the agent started after the reboot.
     pub at: Now,
 }
 
-/// Who requested a reboot.
+/// Whether a reboot was automatic or requested by an administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestedBy {
-    /// lockkeeper itself; the reboot counts toward the limit.
+    /// lockkeeper decided to reboot. The reboot counts toward the rate limit.
     Agent,
-    /// An administrator.
+    /// An administrator requested the reboot. It does not count toward the maximum number of
+    /// reboots.
     Person,
 }
 
 impl Reboots {
-    /// A reboot that was ordered has led to `boot`.
+    /// Records a completed reboot that led to `boot`.
     pub fn made(&mut self, boot: &BootId, now: Now, by: RequestedBy) {
         self.last = Some(Arrival { boot: boot.clone(), at: now });
         if by == RequestedBy::Agent {
@@ -54,13 +54,14 @@ impl Reboots {
         }
     }
 
-    /// An update was installed here, or undone.
+    /// Resets the reboot history after lockkeeper has installed or rolled back an update.
     pub fn updated(&mut self) {
         *self = Self::default();
     }
 
-    /// A look at what is installed. Updates of others count, too; but the hour stays: a machine that
-    /// installs something at each boot would never rest.
+    /// Resets the reboot count if the installed packages have changed, so that updates by other
+    /// tools count too. The minimum interval still applies: otherwise a machine that installs
+    /// something at every boot would reboot forever.
     pub(crate) fn see(&mut self, installed: &str) {
         if self.installed.as_deref().is_some_and(|before| before != installed) {
             self.count = 0;
@@ -68,18 +69,16 @@ impl Reboots {
         self.installed = Some(installed.to_owned());
     }
 
-    /// May another one be made now, in `boot`, because of `reason`?
-    ///
-    /// # Errors
-    /// The verdict that forbids it.
+    /// Checks whether the rate limit allows another automatic reboot now. `boot` is the current
+    /// boot id, and `reason` is quoted in the verdict that refuses the reboot.
     pub(crate) fn may_another(&self, boot: &BootId, now: Now, reason: &str) -> Result<(), Verdict> {
         let Some(last) = &self.last else { return Ok(()) };
         let at = last.at.wall;
         if self.count >= MOST {
             let text = format!(
-                "{} reboots were made without an update in between, and another one is asked for \
-                 ({reason}): something here may ask at every boot, so it is made only when a person \
-                 says so (`rebootctl reboot`)",
+                "this machine rebooted {} times without an update in between, and needs another reboot \
+                    ({reason}); automatic reboots are stopped to avoid a loop: find the cause, then run `rebootctl \
+                    reboot`",
                 self.count
             );
             return Err(Verdict::new(Word::RebootLimit, text).since(at));
@@ -88,16 +87,17 @@ impl Reboots {
             return Ok(());
         }
         let text = format!(
-            "this machine was rebooted at {at}, and no update has come since: the next reboot \
-             ({reason}) is made an hour after that one, or by `rebootctl reboot` at once"
+            "this machine was rebooted at {at}, and no update was installed since: the next reboot ({reason}) \
+                waits until an hour has passed, or run `rebootctl reboot` to skip this limit"
         );
         Err(Verdict::new(Word::RebootTooSoon, text).since(at))
     }
 }
 
 impl Arrival {
-    /// The clock on the wall may jump, the one of a boot does not; in a later boot each of them can
-    /// show that it is long enough ago.
+    /// Returns whether the minimum interval has passed since this reboot. Under the same kernel
+    /// only the monotonic clock counts, because the wall clock may jump. In a later boot, either
+    /// the wall clock or the uptime is enough.
     fn is_over(&self, boot: &BootId, now: Now) -> bool {
         if self.boot.same_kernel(boot) {
             return now.mono.since(self.at.mono) >= APART;
@@ -107,7 +107,7 @@ impl Arrival {
     }
 }
 
-/// Has a reboot been made for all of these `reasons` already?
+/// Returns whether all of `reasons` were already among the reasons for the last reboot.
 #[must_use]
 pub fn answered(reasons: &[String], rebooted_for: &[String]) -> bool {
     reasons.iter().all(|reason| rebooted_for.contains(reason))
@@ -145,7 +145,7 @@ mod tests {
             assert_eq!(code(&reboots, "b", now(wall, 10 + HOUR - 1)), "reboot-too-soon", "{wall}");
             assert_eq!(code(&reboots, "b", now(wall, 10 + HOUR)), "yes", "{wall}");
         }
-        // Somebody switched it off and on again since.
+        // The machine has been power-cycled since the recorded reboot.
         assert_eq!(code(&reboots, "c", now(60, 10)), "reboot-too-soon");
         assert_eq!(code(&reboots, "c", now(HOUR, 10)), "yes");
         assert_eq!(code(&reboots, "c", now(-HOUR, 10)), "reboot-too-soon");
@@ -162,7 +162,7 @@ mod tests {
         }
         reboots.see("v1");
         assert_eq!(code(&reboots, "b", now(90 * HOUR, 90 * HOUR)), "reboot-limit");
-        // What a person orders neither counts nor opens the way for more.
+        // An administrator's reboot neither counts toward the limit nor resets it.
         reboots.made(&boot("b"), now(90 * HOUR, 90 * HOUR), RequestedBy::Person);
         assert_eq!(code(&reboots, "b", now(99 * HOUR, 99 * HOUR)), "reboot-limit");
         reboots.see("v2");

@@ -1,4 +1,4 @@
-//! Durations as text.
+//! Formats durations and ages for messages and status output.
 
 use std::time::Duration;
 
@@ -8,20 +8,21 @@ use jiff::Timestamp;
 pub const DURATION_UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// How much of a duration is shown. The rest is cut off, not rounded.
+/// How much detail a formatted duration shows. The remainder is truncated, not rounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
-    /// `1h 30m 500ms`, `0s`: the form that the configuration accepts.
+    /// All units, as in `1h 30m 500ms` or `0s`. The configuration accepts this form.
     Exact,
-    /// `3d 4h`, `12m 5s`: the two largest units that are not zero, down to seconds.
+    /// The two largest non-zero units, down to seconds, as in `3d 4h` or `12m 5s`.
     TwoUnits,
-    /// `45 s`, `7 min`, `5 h`, `3 days`: the largest unit that fits twice.
+    /// The largest unit that gives a count of at least two, as in `45 s`, `7 min`, `5 h` or `3
+    /// days`.
     OneUnit,
-    /// `90 s`, `1.500 s`.
+    /// Seconds, with milliseconds if there are any, as in `90 s` or `1.500 s`.
     Seconds,
 }
 
-/// `length` as text.
+/// Formats a duration with the given precision.
 #[must_use]
 pub fn duration(length: Duration, precision: Precision) -> String {
     let secs = length.as_secs();
@@ -52,14 +53,16 @@ fn in_units(length: Duration, most: usize) -> String {
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
-/// The time between two instants in [`Precision::OneUnit`]; `0 s` if `to` is the earlier one.
+/// Formats the time between two instants with [`Precision::OneUnit`]. Returns `0 s` if `to` is
+/// before `from`.
 #[must_use]
 pub fn elapsed(from: Timestamp, to: Timestamp) -> String {
     let secs = u64::try_from(to.as_second() - from.as_second()).unwrap_or(0);
     duration(Duration::from_secs(secs), Precision::OneUnit)
 }
 
-/// `3m ago`; the instant itself when it is in the future (another machine's clock).
+/// Formats the age of `at`, as in `3m ago`. A time in the future, which comes from another
+/// machine's clock, is shown as a timestamp.
 #[must_use]
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     let secs = now.as_second() - at.as_second();

@@ -1,4 +1,4 @@
-//! The formatters for times, durations and untrusted text. All programs use these.
+//! Formatting of times, durations and untrusted text, shared by all of lockkeeper's programs.
 
 mod durations;
 mod times;
@@ -12,7 +12,7 @@ pub use self::{
     },
 };
 
-/// `1 machine`, `2 machines`.
+/// Formats a count as `1 machine` or `2 machines`.
 #[must_use]
 pub fn machines(count: usize) -> String {
     format!("{count} machine{}", if count == 1 { "" } else { "s" })

@@ -1,24 +1,25 @@
-//! Instants as text.
+//! Formats timestamps for display, and converts UTC timestamps inside messages to local time.
 
 use jiff::{Timestamp, tz::TimeZone};
 
-/// The length of `2026-11-23T10:00:00`.
+/// The length of a timestamp such as `2026-11-23T10:00:00`, without fraction or zone.
 const LENGTH: usize = 19;
 
-/// How an instant is shown to people.
+/// The display format of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeStyle {
-    /// `2026-12-24 02:10:00 CET`.
+    /// Date, time and zone, as in `2026-12-24 02:10:00 CET`.
     Full,
-    /// `Thu 2026-12-24 02:10 CET`, with seconds unless they are zero.
+    /// Weekday, date, time and zone, as in `Thu 2026-12-24 02:10 CET`. Seconds are shown unless
+    /// they are zero.
     Calendar,
-    /// `Thu 24 Dec 02:10`.
+    /// A short date and time without the year, as in `Thu 24 Dec 02:10`.
     Date,
-    /// `Thu 02:10`.
+    /// Only the weekday and the time, as in `Thu 02:10`.
     Weekday,
 }
 
-/// `at` in `zone`.
+/// Formats `at` as local time in `zone`.
 #[must_use]
 pub fn time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
     let local = at.to_zoned_datetime(zone.clone());
@@ -32,17 +33,19 @@ pub fn time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
     local.strftime(format).to_string()
 }
 
-/// RFC 3339 in UTC, in whole seconds.
+/// Formats `at` as RFC 3339 in UTC, in whole seconds.
 #[must_use]
 pub fn utc(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// `text` with each UTC timestamp in `zone`, as [`TimeStyle::Full`].
+/// Replaces each UTC timestamp in `text` with the local time in `zone`, formatted as
+/// [`TimeStyle::Full`].
 ///
-/// Verdicts, halts and messages reach their reader as finished sentences in UTC: over D-Bus, through the lock
-/// store or from stored state, also from older agents. Those formats are fixed and do not carry the instants
-/// separately, so they can only be found by scanning. Code that has a [`Timestamp`] and a zone calls [`time`].
+/// Verdicts, halts and notifications arrive as finished sentences with times in UTC: over D-Bus,
+/// through the lock store or from stored state, and also from older agents. Those formats are fixed
+/// and do not carry the timestamps separately, so the text has to be scanned. Code that has a
+/// [`Timestamp`] and a zone should call [`time`] instead.
 #[must_use]
 pub fn localize(text: &str, zone: &TimeZone) -> String {
     let mut shown = String::with_capacity(text.len());
@@ -64,7 +67,7 @@ pub fn localize(text: &str, zone: &TimeZone) -> String {
     shown + rest
 }
 
-/// The instant in UTC that `text` begins with, and its length.
+/// Parses a UTC timestamp at the start of `text`, and returns it with its length in bytes.
 fn instant(text: &str) -> Option<(Timestamp, usize)> {
     let whole = text.get(..LENGTH)?;
     let like = |(letter, form): (u8, u8)| match form {

@@ -1,13 +1,14 @@
-//! Text from outside (other machines, servers, programs, files), made safe for a terminal.
+//! Sanitises and truncates untrusted text from other machines, servers, programs and files, so that
+//! it is safe to print on a terminal.
 
-/// What replaces a character that steers a terminal.
+/// The text that is substituted for a terminal control character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replacement {
-    /// A space, so that words stay apart.
+    /// Replace control characters with a space, so that words stay apart.
     Space,
-    /// Nothing.
+    /// Remove control characters.
     Nothing,
-    /// U+FFFD, so that the reader sees that something was there.
+    /// Replace control characters with U+FFFD, so that the reader sees that something was removed.
     Mark,
 }
 
@@ -21,37 +22,39 @@ impl Replacement {
     }
 }
 
-/// Whether `letter` moves the cursor, starts an escape sequence, or reorders the text around it.
+/// Returns whether `character` can move the cursor, start an escape sequence, or reorder the text
+/// around it.
 #[must_use]
 pub fn steers_terminal(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// `text` without characters that steer a terminal, except for those in `keep`.
+/// Replaces the terminal control characters in `text`, except for those in `keep`.
 #[must_use]
 pub fn printable(text: &str, replacement: Replacement, keep: &[char]) -> String {
     text.replace(|letter| steers_terminal(letter) && !keep.contains(&letter), replacement.text())
 }
 
-/// `text` on one line, with a space for each character that steers a terminal.
+/// Returns `text` as a single line, with each terminal control character replaced by a space.
 #[must_use]
 pub fn one_line(text: &str) -> String {
     printable(text, Replacement::Space, &[])
 }
 
-/// [`one_line`], at most `most` bytes long.
+/// Sanitises `text` like [`one_line`], and truncates it to at most `max_bytes`.
 #[must_use]
 pub fn line(text: &str, most: usize) -> String {
     cut(&one_line(text), most)
 }
 
-/// The first `most` characters of `text` on one line, without an ellipsis.
+/// Returns the first `max_chars` characters of `text` as a sanitised single line, without an
+/// ellipsis.
 #[must_use]
 pub fn head(text: &str, replacement: Replacement, most: usize) -> String {
     printable(text, replacement, &[]).chars().take(most).collect()
 }
 
-/// At most `most` bytes of `text`, with an ellipsis if there was more.
+/// Truncates `text` to at most `max_bytes`, ending with an ellipsis if anything was removed.
 #[must_use]
 pub fn cut(text: &str, most: usize) -> String {
     if text.len() <= most {
@@ -61,7 +64,7 @@ pub fn cut(text: &str, most: usize) -> String {
     format!("{}…", start.unwrap_or_default())
 }
 
-/// `a, b, c and 7 more`.
+/// Lists the first `max_names` names and counts the rest, as in `a, b, c and 7 more`.
 pub fn some<'a>(names: impl IntoIterator<Item = &'a str>, most: usize) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> = names.by_ref().take(most).map(|name| line(name, 80)).collect();
@@ -71,7 +74,7 @@ pub fn some<'a>(names: impl IntoIterator<Item = &'a str>, most: usize) -> String
     }
 }
 
-/// `word` as one argument of a command that somebody pastes into a shell.
+/// Quotes `word` as a single argument of a command that a user will paste into a shell.
 #[must_use]
 pub fn argument(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {

@@ -1,4 +1,5 @@
-//! From clock times and dates to instants.
+//! Converts the local dates and times of windows and freezes to instants, allowing for clock
+//! changes such as daylight saving time.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use jiff::{
 
 use super::definition::{Freeze, LONGEST_WINDOW, Monthly, Window};
 
-/// From `opens` to just before `closes`.
+/// One concrete occurrence of a window or freeze, from `opens` (inclusive) to `closes` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Occurrence {
     pub(super) opens: Timestamp,
@@ -18,24 +19,25 @@ pub(super) struct Occurrence {
 }
 
 impl Window {
-    /// Every occurrence that begins at or before `instant` and has not long ended; some others too.
+    /// Returns the window's occurrences near `instant`. They include every occurrence that contains
+    /// `instant` or ends at it, and possibly others.
     pub(super) fn around(&self, instant: Timestamp) -> impl Iterator<Item = Occurrence> + '_ {
-        // Days of slack: a whole date may be skipped (Apia 2011), and a start that is skipped
-        // belongs to the date before the one it happens on.
+        // Search a few extra days: a time zone may skip an entire date (Apia, 2011), and a skipped
+        // start time takes effect on the day after its own date.
         let first = self.date_at(earlier(instant, self.length())).saturating_sub(days(2));
         let last = self.date_at(instant).saturating_add(days(1));
         dates(first, last).filter_map(|date| self.on(date))
     }
 
-    /// Whether it is open at `instant`.
+    /// Returns whether the window is open at `instant`.
     pub(super) fn contains(&self, instant: Timestamp) -> bool {
         self.around(instant).any(|found| found.opens <= instant && instant < found.closes)
     }
 
-    /// When it opens next, strictly after `instant`.
+    /// Returns when the window next opens, strictly after `instant`.
     pub(super) fn opens_after(&self, instant: Timestamp) -> Option<Timestamp> {
         let first = self.date_at(instant).saturating_sub(days(2));
-        // Between two fifth Mondays there are up to seventeen weeks.
+        // A monthly rule such as "the fifth Monday" can recur up to seventeen weeks apart.
         let reach = if self.monthly.is_empty() { 11 } else { 17 * 7 + 4 };
         let last = first.saturating_add(days(reach));
         dates(first, last)
@@ -44,7 +46,7 @@ impl Window {
             .find(|opens| *opens > instant)
     }
 
-    /// The occurrence that starts on `date`, if that is one of the window's days.
+    /// Returns the occurrence that starts on `date`, if the window opens on that day.
     fn on(&self, date: Date) -> Option<Occurrence> {
         if !self.days.contains(&date.weekday()) && !self.monthly.iter().any(|day| day.is(date)) {
             return None;
@@ -55,7 +57,7 @@ impl Window {
         };
         let last = if end > self.start { date } else { date.tomorrow().ok()? };
         let closes = first_instant(&self.zone, last.to_datetime(end));
-        // Clocks may jump over all of it.
+        // A clock change may skip the entire window.
         (opens < closes).then_some(Occurrence { opens, closes })
     }
 
@@ -75,7 +77,8 @@ impl Monthly {
 }
 
 impl Freeze {
-    /// From the first instant of `from` to the last instant of `to`; empty if there is none.
+    /// Returns the period from the first instant of `from` to the last instant of `to`, which may
+    /// be empty.
     pub(super) fn occurrence(&self) -> Occurrence {
         let opens = first_instant(&self.zone, self.from.to_datetime(Time::midnight()));
         let closes = match self.to.tomorrow() {
@@ -86,7 +89,7 @@ impl Freeze {
     }
 }
 
-/// The first instant at which clocks in `zone` show `at`, or jump past it.
+/// Returns the first instant at which clocks in `zone` show `at`, or jump past it.
 pub(super) fn first_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
@@ -97,7 +100,7 @@ pub(super) fn first_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     }
 }
 
-/// The last instant at which clocks in `zone` show `at`, or jump past it.
+/// Returns the last instant at which clocks in `zone` show `at`, or jump past it.
 fn last_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
@@ -108,8 +111,8 @@ fn last_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     }
 }
 
-/// The instant of the clock change that skips a time. It lies after the time read with the offset
-/// that follows the change, and at or before the time read with the offset that precedes it.
+/// Returns the instant of the clock change that skips the given local time. The change lies after
+/// that time read with the new UTC offset, and at or before that time read with the old offset.
 fn jump(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
     let (Ok(before), Ok(after)) = (skipped.earlier(), skipped.later()) else {
         return or_bound(skipped.later(), skipped.datetime());
@@ -122,18 +125,18 @@ fn jump(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
         .map_or(after, |(at, _)| at)
 }
 
-/// A time outside the supported range counts as the end of the range it lies beyond.
+/// Clamps a local time that is outside the supported range to the earliest or the latest timestamp.
 fn or_bound(found: Result<Timestamp, jiff::Error>, at: DateTime) -> Timestamp {
     let bound = if at.year() < 0 { Timestamp::MIN } else { Timestamp::MAX };
     found.unwrap_or(bound)
 }
 
-/// `instant + by`, at most the last instant there is.
+/// Returns `instant + by`, saturating at the latest supported timestamp.
 pub(super) fn later(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
-/// `instant − by`, at least the first instant there is.
+/// Returns `instant − by`, saturating at the earliest supported timestamp.
 pub(super) fn earlier(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_sub(by).unwrap_or(Timestamp::MIN)
 }

@@ -1,4 +1,4 @@
-//! Windows and freezes, as they are configured.
+//! The definitions of maintenance windows and freezes, as they come from the configuration.
 
 use std::time::Duration;
 
@@ -7,50 +7,50 @@ use jiff::{
     tz::TimeZone,
 };
 
-/// How far openings are searched for, and how far apart both ends of one may be before it counts as
-/// having none: a year, so that each clock change is seen, and a month.
+/// How far the schedule is searched for the start or end of an opening: a year, to cover every
+/// clock change, plus a month. An opening that extends further counts as unbounded.
 pub const HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
-/// The longest window; longer lengths are cut to this.
+/// The maximum length of a maintenance window. Longer windows are truncated.
 pub const LONGEST_WINDOW: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// One day of each month, such as its second Tuesday.
+/// A day that recurs every month, such as the second Tuesday.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Monthly {
-    /// Which of them, from 1; −1 is the last. Not every month has a fifth.
+    /// Which occurrence of the weekday in the month, counted from 1; −1 is the last. Not every
+    /// month has a fifth.
     pub which: i8,
-    /// Its day of the week.
     pub day: Weekday,
 }
 
-/// One recurring window.
+/// A recurring maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Days it starts on; these or [`Self::monthly`] are not empty. (It may end on the next day, or the next
-    /// week.)
+    /// The weekdays on which the window opens; it may close days later. At least one of this and
+    /// [`Self::monthly`] is non-empty.
     pub days: Vec<Weekday>,
-    /// Days of a month that it starts on as well.
+    /// Additional days of each month on which the window opens.
     pub monthly: Vec<Monthly>,
-    /// Clock time it starts at.
+    /// The local time at which the window opens.
     pub start: Time,
-    /// How long it lasts, elapsed; more than zero, at most [`LONGEST_WINDOW`].
+    /// The window's length in elapsed time: more than zero, and at most [`MAX_WINDOW_LENGTH`].
     pub length: Duration,
-    /// Clock time it ends at, on the same day or the next; [`Self::length`] is that of a day without a clock change
-    /// then.
+    /// The local time at which the window closes, on the same day or the next. If set,
+    /// [`Self::length`] is the window's length on a day without a clock change.
     pub end: Option<Time>,
-    /// The zone that days and clock times are meant in.
+    /// The time zone of the window's days and times.
     pub zone: TimeZone,
 }
 
-/// Dates on which nothing is disturbed, whatever the windows say.
+/// A range of dates on which no maintenance happens, even inside a window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Freeze {
-    /// First frozen date.
+    /// The first date of the freeze.
     pub from: Date,
-    /// Last frozen date, inclusive.
+    /// The last date of the freeze, inclusive.
     pub to: Date,
-    /// The zone the dates are meant in.
+    /// The time zone of the freeze's dates.
     pub zone: TimeZone,
-    /// Why, for `explain`.
+    /// The reason for the freeze, which `rebootctl explain` shows.
     pub reason: String,
 }

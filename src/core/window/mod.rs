@@ -1,15 +1,16 @@
-//! Maintenance windows and freeze dates: may this node be disturbed at this instant, and when next?
+//! Maintenance windows and freeze dates. A [`Schedule`] says whether a cycle may start at a given
+//! instant, and if not, when it next may.
 //!
-//! A window starts at a clock time in its own time zone and lasts an *elapsed* length; its end is
-//! exclusive. A start that a clock change skips happens at the instant the clock jumps forward past
-//! it; one that happens twice counts once, the first time. A freeze lasts from the first instant of
-//! its first date to the last instant of its last date.
+//! A window starts at a local time in its own time zone, and lasts for an elapsed duration or until
+//! a local end time; its end is exclusive. If a clock change skips the start time, the window opens
+//! when the clock jumps past it. If the start time occurs twice, only the first counts. A freeze
+//! lasts from the first instant of its first date to the last instant of its last date.
 //!
-//! - `calendar`: clock times to instants;
-//! - `openings`: the union of the windows less the freezes, searched lazily in both directions.
+//! - `calendar` converts local dates and times to instants.
+//! - `openings` lazily computes the openings: the union of the windows, minus the freezes.
 //!
-//! Everything here is total: any [`Timestamp`] has an answer, and nothing is searched further than
-//! [`HORIZON`] away.
+//! All functions here accept any [`Timestamp`], and never search further than [`SEARCH_HORIZON`]
+//! from it.
 
 mod calendar;
 mod definition;
@@ -25,61 +26,62 @@ pub use self::{
     openings::{Openings, Span},
 };
 
-/// When this node may be disturbed. No windows at all means: at any time that is not frozen.
+/// The times at which this node may be taken down. Without any windows, every time outside a freeze
+/// is allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Schedule {
-    /// Recurring windows; overlapping and adjoining ones count as one.
+    /// The recurring maintenance windows. Overlapping and adjoining windows are merged.
     pub windows: Vec<Window>,
-    /// Frozen dates.
+    /// The date ranges in which no cycle may start.
     pub freezes: Vec<Freeze>,
-    /// Nodes begin at a place of their own within this time after each opening (see [`Schedule::at`]).
+    /// Nodes stagger their start times over this period after a window opens (see
+    /// [`Schedule::status_at`]).
     pub spread: Duration,
-    /// A cycle is begun only while at least this much of the window is left.
+    /// A cycle starts only if at least this much of the window is left.
     pub min_remaining: Duration,
 }
 
-/// What a schedule says of one instant.
+/// Whether the schedule allows a cycle to start at a given instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
     /// A cycle may begin now.
     Open {
-        /// First instant that is outside again; `None` = no end within [`HORIZON`].
+        /// When the window closes; `None` if not within [`SEARCH_HORIZON`].
         closes: Option<Timestamp>,
     },
-    /// Inside a window, but not a moment to begin.
+    /// A maintenance window is open, but this node may not start a cycle now.
     OpenButWaiting {
-        /// First instant outside; `None` = no end within [`HORIZON`].
+        /// When the window closes; `None` if not within [`SEARCH_HORIZON`].
         closes: Option<Timestamp>,
-        /// Why not now.
         why: NotYet,
-        /// When a cycle may begin next; `None` = not within [`HORIZON`].
+        /// When a cycle may next start; `None` if not within [`SEARCH_HORIZON`].
         next: Option<Timestamp>,
     },
-    /// Outside every window.
+    /// No maintenance window is open.
     Closed {
-        /// When a cycle may begin next; `None` = not within [`HORIZON`].
+        /// When a cycle may next start; `None` if not within [`SEARCH_HORIZON`].
         next: Option<Timestamp>,
     },
-    /// A frozen date.
+    /// A freeze is in effect.
     Frozen {
-        /// The freeze's own reason.
+        /// The reason that is configured for the freeze.
         reason: String,
-        /// When a cycle may begin next; `None` = not within [`HORIZON`].
+        /// When a cycle may next start; `None` if not within [`SEARCH_HORIZON`].
         next: Option<Timestamp>,
     },
 }
 
-/// Why an open window is not used now.
+/// Why a cycle may not start although a maintenance window is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotYet {
-    /// This node's place in the spread has not come.
+    /// This node's staggered start time has not been reached yet.
     Spread,
-    /// Too little of the window is left.
+    /// Less than `min_remaining` of the window is left.
     TooShort,
 }
 
 impl Opening {
-    /// Whether a cycle may begin now.
+    /// Returns whether a cycle may start now.
     #[must_use]
     pub fn may_begin(&self) -> bool {
         match self {
@@ -90,12 +92,11 @@ impl Opening {
 }
 
 impl Schedule {
-    /// What the schedule says of `now`.
+    /// Returns whether a cycle may start at `now`, and if not, why and until when.
     ///
-    /// `place` is this node's position in the spread, 0.0 (first) to 1.0 (last), from a hash of node
-    /// and release, so that other nodes go first each time. The node may begin from *opening +
-    /// place × min(spread, length of the opening − `min_remaining`)*, in whole seconds. What is not
-    /// between 0 and 1 counts as the nearer of the two, and NaN as 0.
+    /// `position` is this node's place in the staggered start order, from 0.0 (first) to 1.0
+    /// (last). The node may start from *opening + position × min(spread, length of the opening −
+    /// `min_remaining`)*, in whole seconds. Positions outside 0 to 1 are clamped, and NaN counts as 0.
     #[must_use]
     pub fn at(&self, now: Timestamp, place: f64) -> Opening {
         let view = View::new(&self.windows, &self.freezes, now);
@@ -117,16 +118,16 @@ impl Schedule {
         }
     }
 
-    /// Whether `now` lies inside a window and no freeze, whatever the spread and the time left say:
-    /// the question asked before a reboot that belongs to a cycle already begun.
+    /// Returns whether `now` is inside a window and outside all freezes, ignoring `spread` and
+    /// `min_remaining`. A cycle that has already started uses this check before it reboots.
     #[must_use]
     pub fn contains(&self, now: Timestamp) -> bool {
         let view = View::new(&self.windows, &self.freezes, now);
         view.frozen(now).is_none() && view.covered(now)
     }
 
-    /// The openings from `now` on, the one that contains `now` first. Each is as long as it can be:
-    /// overlapping and adjoining windows are one, and a freeze cuts.
+    /// Returns the periods in which maintenance is allowed, starting with the one that contains
+    /// `now`, if any. Overlapping and adjoining windows are merged, and freezes are cut out.
     #[must_use]
     pub fn openings(&self, now: Timestamp) -> Openings<'_> {
         let view = View::new(&self.windows, &self.freezes, now);
@@ -134,7 +135,8 @@ impl Schedule {
         Openings::new(view, current, now)
     }
 
-    /// When a node at `place` may begin in this opening; `None` if it is too short for any.
+    /// Returns when a node at `position` in the staggered order may start within `span`, or `None`
+    /// if the span is shorter than `min_remaining`.
     #[must_use]
     pub fn first_moment(&self, span: Span, place: f64) -> Option<Timestamp> {
         let Some(opens) = span.opens else {
@@ -147,8 +149,8 @@ impl Schedule {
         Some(later(opens, share(room.min(HORIZON), place)))
     }
 
-    /// The zone in which people think of `instant`: that of the first window that contains it, else
-    /// of the first window, else of the first freeze.
+    /// Returns the time zone in which to display `instant`: that of the first window that contains
+    /// it, or else of the first window, or else of the first freeze.
     #[must_use]
     pub fn zone_at(&self, instant: Timestamp) -> Option<&TimeZone> {
         let containing = self.windows.iter().find(|window| window.contains(instant));
@@ -161,7 +163,7 @@ impl Schedule {
     }
 }
 
-/// `place` of `whole`, in whole seconds and never more than `whole`.
+/// Returns `position` × `total`, rounded down to whole seconds and never more than `total`.
 fn share(whole: Duration, place: f64) -> Duration {
     let place = if place.is_nan() { 0.0 } else { place.clamp(0.0, 1.0) };
     Duration::from_secs(whole.mul_f64(place).min(whole).as_secs())

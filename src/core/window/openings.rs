@@ -1,4 +1,5 @@
-//! The union of the windows less the freezes, as maximal spans, searched lazily.
+//! Lazily computes a schedule's openings: the maximal periods that are inside a maintenance window
+//! and outside all freezes.
 
 use std::time::Duration;
 
@@ -9,17 +10,17 @@ use super::{
     definition::{Freeze, HORIZON, Window},
 };
 
-/// A time during which the node may be disturbed: as long as possible, end exclusive.
+/// One opening: a maximal period in which the node may be taken down. The end is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// First instant inside; `None` = open for longer than [`HORIZON`] already.
+    /// When the period starts; `None` if it has been open for longer than [`SEARCH_HORIZON`].
     pub opens: Option<Timestamp>,
-    /// First instant outside; `None` = no end within [`HORIZON`].
+    /// When the period ends; `None` if not within [`SEARCH_HORIZON`].
     pub closes: Option<Timestamp>,
 }
 
 impl Span {
-    /// How long it is, if it has both ends.
+    /// Returns the period's length, or `None` if either end is unbounded.
     #[must_use]
     pub fn length(&self) -> Option<Duration> {
         let (opens, closes) = (self.opens?, self.closes?);
@@ -27,7 +28,8 @@ impl Span {
     }
 }
 
-/// A schedule seen from one instant: freezes resolved, the search bounded.
+/// A schedule prepared for searching from one instant: its freezes are resolved to timestamps, and
+/// the search has an upper bound.
 pub(super) struct View<'a> {
     windows: &'a [Window],
     freezes: Vec<(Occurrence, &'a str)>,
@@ -44,29 +46,31 @@ impl<'a> View<'a> {
         Self { windows, freezes, until: later(now, HORIZON) }
     }
 
-    /// Why `instant` is frozen, if it is: the reason of the first such freeze listed.
+    /// Returns the reason of the first listed freeze that contains `instant`, if any.
     pub(super) fn frozen(&self, instant: Timestamp) -> Option<String> {
         self.freezes_at(instant).next().map(|(_, reason)| (*reason).to_owned())
     }
 
-    /// Whether a window contains `instant`, whatever the freezes say.
+    /// Returns whether a window contains `instant`, ignoring freezes. Always true for a schedule
+    /// without windows.
     pub(super) fn covered(&self, instant: Timestamp) -> bool {
         let windows = self.windows;
         windows.is_empty() || windows.iter().any(|window| window.contains(instant))
     }
 
-    /// The opening that contains `instant`, which is not frozen.
+    /// Returns the opening that contains `instant`, which must not be inside a freeze.
     pub(super) fn containing(&self, instant: Timestamp) -> Option<Span> {
         self.covered(instant)
             .then(|| Span { opens: self.start(instant), closes: self.end(instant) })
     }
 
-    /// The openings that begin after `from`, or at it, in order; `from` lies in none or begins one.
+    /// Returns the openings that start at or after `from`, in order. `from` must not be in the
+    /// middle of an opening.
     pub(super) fn openings(&self, from: Timestamp) -> impl Iterator<Item = Span> + '_ {
         std::iter::successors(self.opening_from(from), |span| self.opening_from(span.closes?))
     }
 
-    /// The first opening that begins at or after `from`.
+    /// Returns the first opening that starts at or after `from`.
     pub(super) fn opening_from(&self, from: Timestamp) -> Option<Span> {
         let mut at = from;
         while at < self.until {
@@ -82,14 +86,14 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Where the opening that contains `instant` begins.
+    /// Returns the start of the opening that contains `instant`.
     fn start(&self, instant: Timestamp) -> Option<Timestamp> {
         let thawed =
             self.freezes.iter().map(|(frozen, _)| frozen.closes).filter(|end| *end <= instant);
         self.windows_from(instant).max(thawed.max())
     }
 
-    /// Where the opening that contains `instant` ends.
+    /// Returns the end of the opening that contains `instant`.
     fn end(&self, instant: Timestamp) -> Option<Timestamp> {
         let frozen =
             self.freezes.iter().map(|(frozen, _)| frozen.opens).filter(|start| *start > instant);
@@ -98,7 +102,7 @@ impl<'a> View<'a> {
         ends.into_iter().flatten().min().filter(|end| *end < limit)
     }
 
-    /// The first instant of the overlapping and adjoining windows around `instant`.
+    /// Returns the start of the chain of overlapping and adjoining windows that contains `instant`.
     fn windows_from(&self, instant: Timestamp) -> Option<Timestamp> {
         let limit = earlier(instant, HORIZON);
         let mut start = instant;
@@ -119,7 +123,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The first instant after the overlapping and adjoining windows around `instant`.
+    /// Returns the end of the chain of overlapping and adjoining windows that contains `instant`.
     fn windows_until(&self, instant: Timestamp, limit: Timestamp) -> Option<Timestamp> {
         let mut end = instant;
         loop {
@@ -146,7 +150,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// What [`super::Schedule::openings`] returns.
+/// An iterator over a schedule's openings, returned by [`super::Schedule::openings`].
 pub struct Openings<'a> {
     view: View<'a>,
     current: Option<Span>,

@@ -1,4 +1,5 @@
-//! The cycle around an admin's command.
+//! The transitions for `rebootctl run`: accepting a command, and ending the cycle when the command
+//! finishes or its caller disconnects.
 
 use super::Machine;
 use crate::cycle::{
@@ -22,7 +23,7 @@ impl Machine<'_> {
                  strategy, or run the command directly",
             );
         } else if self.state.phase.held().is_some() {
-            self.ignore("a cycle is under way: `rebootctl explain` says where it is");
+            self.ignore("a cycle is in progress: see `rebootctl explain`");
         } else if let Some(other) = &self.state.command {
             self.ignore(&format!("another command is waiting for its turn: {}", other.reason));
         } else {
@@ -32,7 +33,8 @@ impl Machine<'_> {
         }
     }
 
-    /// `ended`: the command is known not to be running.
+    /// Handles a `rebootctl run` caller that has finished or disconnected. `ended` is true if its
+    /// command is known not to be running.
     fn caller_left(&mut self, caller: &Caller, ended: bool) {
         if self.state.command.take_if(|command| command.caller == *caller).is_none() {
             return;
@@ -47,7 +49,8 @@ impl Machine<'_> {
         }
     }
 
-    /// An admin says that a command whose caller has gone is over. Returns whether there was one.
+    /// Treats a command whose caller disconnected as finished, after `rebootctl cancel`. Returns
+    /// whether there was such a command.
     pub(super) fn end_lost_command(&mut self) -> bool {
         let (Phase::Running { job }, None) = (&self.state.phase, &self.state.command) else {
             return false;
@@ -57,7 +60,8 @@ impl Machine<'_> {
     }
 
     fn command_ended(&mut self, job: Job) {
-        // It may have installed what is staged, or made a reboot necessary.
+        // Check for updates soon: the command may have installed the staged packages, or made a
+        // reboot necessary.
         self.state.supply.next_check = self.now.mono;
         self.go(Phase::Restoring { job });
     }

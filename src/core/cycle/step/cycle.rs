@@ -1,4 +1,5 @@
-//! What the answers of the cycle's effects lead to.
+//! The main transitions of the update cycle: for each phase, how the outcome of its effect selects
+//! the next phase.
 
 use std::time::Duration;
 
@@ -15,15 +16,15 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// After an admin has called a cycle off, the next one.
+/// How long no cycle starts after an administrator has cancelled one.
 const CALLED_OFF_PAUSE: Duration = Duration::from_secs(3600);
-/// Tries of a step before the cycle takes its way out.
+/// How often a failing effect is attempted before the cycle aborts or continues without it.
 pub(super) const MAX_TRIES: u32 = 5;
 
 impl Machine<'_> {
     pub(super) fn take_phase_outcome(&mut self, outcome: Outcome) {
         match self.state.phase.clone() {
-            Phase::Steady | Phase::Running { .. } => self.ignore("nothing was ordered"),
+            Phase::Steady | Phase::Running { .. } => self.ignore("no effect is running in this phase"),
             Phase::Probing { job } => self.probed(job, outcome),
             Phase::Queued { job } => self.slot(job, outcome),
             Phase::Leaving => self.left(outcome),
@@ -47,7 +48,8 @@ impl Machine<'_> {
 
     fn probed(&mut self, job: Job, outcome: Outcome) {
         self.drop_refused(&job, &outcome);
-        // Quorum is a matter of the moment the slot is held: now, another node may be down in its turn.
+        // etcd's quorum matters only once the slot is held. Until then, another node may be down
+        // for its own update.
         let outcome = match outcome {
             Outcome::Probed { inhibitors, blockers, .. } => {
                 Outcome::Probed { inhibitors, quorum: Evidence::No, blockers }
@@ -56,7 +58,8 @@ impl Machine<'_> {
         };
         match probe_verdict(&job, outcome) {
             Ok(()) => {
-                // What was in the way is not any more, unless it is met only once the node is drained.
+                // The blocker has cleared. Keep the hold-off after an aborted cycle, whose cause
+                // only shows once the node is drained.
                 if self.state.in_vain == 0 {
                     self.state.hold_off = None;
                 }
@@ -72,7 +75,7 @@ impl Machine<'_> {
     fn slot(&mut self, job: Job, outcome: Outcome) {
         match outcome {
             Outcome::SlotGranted => {
-                // What is staged now is what the cycle is about: it may be newer than the ticket.
+                // Recompute the job: a newer plan may have been staged while the node was queued.
                 let job = gate::wanted(&self.state, self.policy).unwrap_or(job);
                 self.state.store.error = None;
                 self.go(Phase::Preflight { job });
@@ -100,20 +103,22 @@ impl Machine<'_> {
     fn preflight(&mut self, job: Job, outcome: Outcome) {
         self.drop_refused(&job, &outcome);
         let clear = probe_verdict(&job, outcome);
-        // What the gate has against it, it will say itself, and only for as long as it is true.
+        // A refusal by the gate needs no hold-off: `explain` evaluates the gate itself, so the
+        // verdict disappears as soon as it no longer applies.
         if clear.is_ok() && gate::may_wait(&self.state, self.policy, self.now, &job).is_ok() {
             return self.go(Phase::Draining { job });
         }
         if let Err(why) = clear {
             self.hold_off(BLOCKED_PAUSE, why);
         }
-        // In service all the time: there is nothing to put back.
+        // The node was never drained, so skip `Returning`.
         self.go(Phase::Releasing { job, ended: Ended::GaveBack });
     }
 
     fn drained(&mut self, job: Job, outcome: Outcome) {
         match outcome {
-            // What ran before the failure is written down, and runs no more.
+            // A recovery cycle keeps the workload record from before the failure: a new record
+            // would omit the workloads that are down.
             Outcome::Drained if job.cures.is_some() => self.recorded(job, Outcome::Recorded),
             Outcome::Drained => self.go(Phase::Recording { job }),
             Outcome::HookFailed(why) => self.give_back(job, Verdict::new(Word::HookFailed, why)),
@@ -132,7 +137,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Reboots into a boot that installs the plan. Everything is as it was until then.
+    /// Starts the reboot into a boot that installs the plan. Nothing on the machine changes before
+    /// that boot.
     fn boot_to_apply(&mut self, job: Job) {
         let often = gate::not_too_often(&self.state, self.now, &job);
         match often.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
@@ -150,14 +156,16 @@ impl Machine<'_> {
         }
     }
 
-    /// Nothing was changed: the stage is not to be trusted, or apt is busy. Stage again.
+    /// Aborts the cycle after the installation was refused without changes, for example because the
+    /// staged files are damaged or apt is busy. The plan will be staged again.
     pub(super) fn stage_anew(&mut self, job: Job, reason: String) {
         self.refused(&job, &reason);
         self.forget_stage();
         self.give_back(job, Verdict::new(Word::ApplyRefused, reason));
     }
 
-    /// No package was changed, and yet the node has booted since it was in service.
+    /// Handles an installation during boot that was refused. No package changed, but the node has
+    /// rebooted, so its workloads must still be restored and verified.
     fn booted_in_vain(&mut self, job: Job, reason: String) {
         self.refused(&job, &reason);
         self.forget_stage();
@@ -166,8 +174,9 @@ impl Machine<'_> {
         self.go(Phase::Restoring { job });
     }
 
-    /// What else a cycle is for must not wait for a plan that would be refused. What refuses it often does so until
-    /// somebody fixes it: the longer that lasts, the more rarely it is staged again.
+    /// Drops a plan or rollback that the executor would refuse, so that it does not hold up other
+    /// pending work such as a reboot. Refusals often persist until an administrator acts, so the
+    /// delay before staging again grows with the age of the refusal.
     fn drop_refused(&mut self, job: &Job, outcome: &Outcome) {
         let Outcome::Probed { blockers, .. } = outcome else { return };
         if let Some(reasons) = blocker::rollback_refusal(blockers) {
@@ -183,7 +192,8 @@ impl Machine<'_> {
         self.state.supply.next_check = self.now.mono.plus(pause);
     }
 
-    /// Remembers that an update waits, since when and why: its stage may go, and with it what is wanted.
+    /// Records why and since when the job's update has been refused. The staged plan may be
+    /// discarded next, which would otherwise leave no trace of the pending update.
     fn refused(&mut self, job: &Job, why: &str) {
         let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) else { return };
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
@@ -196,7 +206,8 @@ impl Machine<'_> {
         self.state.refused = Some(Refused { why: why.to_owned(), since, packages });
     }
 
-    /// What was staged is not to be applied as it is; the next check comes soon.
+    /// Discards the staged plan, which must not be installed as it is, and schedules an update
+    /// check soon.
     fn forget_stage(&mut self) {
         self.state.staged = None;
         self.state.supply.next_check = self.now.mono.plus(BLOCKED_PAUSE);
@@ -210,7 +221,8 @@ impl Machine<'_> {
                 self.state.refused = None;
                 self.state.reboots.updated();
                 let job = Job { at_boot: false, cures: None, ..job };
-                // What is tried would be left by another boot, whatever asks for one.
+                // Skip the reboot decision for a trial image: a second reboot would abandon the
+                // image.
                 let next =
                     if job.is_trial() { Phase::Restoring { job } } else { Phase::Deciding { job } };
                 self.go(next);
@@ -230,16 +242,16 @@ impl Machine<'_> {
             }
             Outcome::Failed(error) => self.retry(error),
             other if orders >= MAX_APPLY_ORDERS => {
-                let reason = format!("{} does not answer an apply", other.word());
+                let reason = format!("unexpected result of the installation: {}", other.word());
                 self.fail(job, Cause::Apply, reason);
             }
             other => self.confused(&other),
         }
     }
 
-    /// Gives an apply up, or a rollback, that power cuts have interrupted as often as it may be
-    /// ordered. In the same boot one may still run: then the order only leads to its answer, and is
-    /// not counted.
+    /// Fails an installation or rollback that reboots or power cuts have interrupted too often.
+    /// Called only after a reboot: within the same boot the transaction may still be running, and
+    /// reissuing the effect merely waits for its result.
     pub(crate) fn give_up(&mut self) {
         match self.state.phase.clone() {
             Phase::Applying { job, orders } if orders >= MAX_APPLY_ORDERS => {
@@ -252,8 +264,9 @@ impl Machine<'_> {
         }
     }
 
-    /// The rollback of a failed plan, unless there is none or it was tried. A system that is not
-    /// confirmed is left in any case.
+    /// Returns whether the failed job can be rolled back automatically: it has a plan, no rollback
+    /// was attempted yet, and no reboot is outstanding. An unconfirmed image is rolled back even if
+    /// the policy disables rollbacks.
     pub(super) fn can_undo(&self, job: &Job, cause: Cause) -> bool {
         (self.policy.roll_back || job.is_image())
             && job.plan.is_some()
@@ -271,7 +284,8 @@ impl Machine<'_> {
                     self.go(Phase::Deciding { job });
                 }
             }
-            // Only the first order proves that the machine is unchanged, and has not rebooted.
+            // Only a refusal of the first attempt proves that the machine is unchanged and has not
+            // rebooted.
             Outcome::UndoImpossible(why) if job.is_rollback() && orders <= 1 => {
                 self.refuse_rollback(&job, why);
                 self.go(Phase::Returning { job, ended: Ended::GaveBack });
@@ -285,13 +299,14 @@ impl Machine<'_> {
             Outcome::Failed(error) if orders >= MAX_UNDO_ORDERS => self.not_undone(&error),
             Outcome::Failed(error) => self.retry(error),
             other if orders >= MAX_UNDO_ORDERS => {
-                self.not_undone(&format!("{} does not answer an undo", other.word()));
+                self.not_undone(&format!("unexpected result of the rollback: {}", other.word()));
             }
             other => self.confused(&other),
         }
     }
 
-    /// The job with what became of it, what had failed, and whether the group is halted.
+    /// Stores the rollback's result in the job. Returns the job, the cause and reason of the
+    /// original failure, and whether the group is halted; `None` outside the `Undoing` phase.
     fn after_undo(&mut self, complete: bool) -> Option<(Job, Cause, String, bool)> {
         let Phase::Undoing { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
             return None;
@@ -299,7 +314,7 @@ impl Machine<'_> {
         if job.is_rollback() {
             self.state.rollback = None;
         }
-        // The reboot that was asked for may have been made already.
+        // Do not force a reboot if the administrator's reboot request has already been fulfilled.
         job.always_reboot &= self.state.request.is_some();
         let halted = halted && (complete || job.halting == Halting::Always);
         job.undone = Some(Undone { cause, reason: reason.clone(), complete, halted });
@@ -313,8 +328,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Ends the cycle of a healthy node. A slot is not given back after a failure before the group is
-    /// halted.
+    /// Ends the cycle of a healthy node. After a failure, the group must be halted before the lock
+    /// slot is released, so a node whose halt is unpublished returns to `Failed` first.
     pub(super) fn leave(&mut self, job: Job) {
         let ended = match &job.undone {
             Some(Undone { cause, reason, halted: false, .. }) => {
@@ -333,7 +348,8 @@ impl Machine<'_> {
         self.go(Phase::Returning { job, ended });
     }
 
-    /// The slot stays until the node is back in service, however long that takes.
+    /// Retries a failed undrain indefinitely: the node keeps its lock slot until it is back in
+    /// service.
     fn undrained(&mut self, job: Job, ended: Ended, outcome: Outcome) {
         match outcome {
             Outcome::Undrained => self.go(Phase::Releasing { job, ended }),
@@ -345,7 +361,7 @@ impl Machine<'_> {
     fn released(&mut self, job: &Job, ended: Ended, outcome: Outcome) {
         match outcome {
             Outcome::Released => {
-                // What was seen of the lock has this node's slot in it.
+                // Discard the lock store snapshot, which still shows this node as a slot holder.
                 self.state.store.view = None;
                 if ended != Ended::GaveBack {
                     self.finish(job);
@@ -373,29 +389,30 @@ impl Machine<'_> {
         }
         self.state.supply.offered = None;
         if job.plan.is_some() {
-            // The refusal was about an earlier update.
+            // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
         if job.halting == Halting::IfRollbackFails && !job.is_rollback() {
-            // The rest of it is there to be installed.
+            // Check again soon, to install the rest of the update without the packages that failed.
             self.forget_stage();
         }
     }
 
-    /// Forgets what an admin has asked for, and ends a cycle that has changed nothing yet.
+    /// Handles `rebootctl cancel`: drops the administrator's pending requests, and aborts a cycle
+    /// that has not changed anything yet.
     pub(super) fn cancel(&mut self) {
         let why = |text| Verdict::new(Word::CalledOff, text);
         if let Some(next) = self.state.phase.clone().called_off() {
             self.hold_off(
                 CALLED_OFF_PAUSE,
-                why("called off by an admin; no update begins for an hour"),
+                why("cancelled by an administrator; no update starts for an hour"),
             );
             self.go(next);
         } else if self.state.phase.held().is_some() && !self.end_lost_command() {
-            return self.ignore("the cycle is under way and cannot be cancelled");
+            return self.ignore("the cycle has progressed too far to be cancelled");
         } else if self.state.command.is_some() {
-            // This is how its caller learns why.
-            self.hold_off(BLOCKED_PAUSE, why("called off by an admin"));
+            // The waiting `rebootctl run` reads this verdict to learn why its request ended.
+            self.hold_off(BLOCKED_PAUSE, why("cancelled by an administrator"));
         }
         self.state.request = None;
         self.state.at_once = None;
@@ -403,9 +420,10 @@ impl Machine<'_> {
         self.state.rollback = None;
     }
 
-    /// Ends a cycle that has drained the node and changed nothing.
+    /// Aborts a cycle that has drained the node but changed nothing. The node is undrained, and
+    /// then releases its lock slot.
     pub(super) fn give_back(&mut self, job: Job, why: Verdict) {
-        // A command is not tried again: its caller is told why.
+        // A `rebootctl run` command is not retried; its caller receives the verdict instead.
         self.state.command = None;
         self.refused(&job, &why.text);
         self.hold_off_after_vain(why);
@@ -420,18 +438,19 @@ impl Machine<'_> {
         }
     }
 
-    /// Keeps the slot, denies the plan, halts the group.
+    /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
+    /// and halts the group.
     pub(super) fn fail(&mut self, mut job: Job, cause: Cause, reason: String) {
-        // The reboot that did not come may still come, and install it.
+        // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
         job.at_boot &= cause == Cause::Reboot;
         job.cures = None;
         let (reason, halted) = match &mut job.undone {
             None => (reason, false),
             Some(undone) => {
-                // Stored in the job, so that the halt is still due after a reboot.
+                // Store this in the job, so that an unpublished halt is still due after a reboot.
                 undone.halted &= job.halting == Halting::Always;
                 (
-                    reason::followed_by(&undone.reason, "rolled back, and then", &reason),
+                    reason::followed_by(&undone.reason, "failed after the rollback", &reason),
                     undone.halted,
                 )
             }
@@ -442,7 +461,7 @@ impl Machine<'_> {
     }
 
     pub(super) fn deny(&mut self, job: &Job, reason: &str) {
-        // After a requested rollback, the executor denies the versions.
+        // For a requested rollback, the executor denies the package versions instead.
         if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
             self.state.refused = None;
             let denied = Denied { reason: reason::limit(reason), at: self.now.wall };
@@ -450,9 +469,10 @@ impl Machine<'_> {
         }
     }
 
-    /// An answer of another kind than the order: not understood is not done.
+    /// Handles an outcome that does not belong to the current phase's effect. The effect counts as
+    /// not done, and is retried.
     pub(super) fn confused(&mut self, outcome: &Outcome) {
-        let text = format!("{} does not answer {}", outcome.word(), self.state.phase.word());
+        let text = format!("unexpected result {} in phase {}", outcome.word(), self.state.phase.word());
         self.ignore(&text);
         self.retry(text);
     }
@@ -466,6 +486,6 @@ fn probe_verdict(job: &Job, outcome: Outcome) -> Result<(), Verdict> {
         }
         Outcome::HookFailed(why) => Err(Verdict::new(Word::HookFailed, why)),
         Outcome::Failed(why) => Err(Verdict::new(Word::ProbeUnknown, why)),
-        other => Err(Verdict::new(Word::ProbeUnknown, format!("{} does not answer", other.word()))),
+        other => Err(Verdict::new(Word::ProbeUnknown, format!("unexpected result of the check for blockers: {}", other.word()))),
     }
 }

@@ -1,4 +1,5 @@
-//! What each phase orders, and when a phase is left without an answer.
+//! Issues the effect that belongs to each phase, and makes the transitions that need no effect
+//! outcome, such as starting a cycle or leaving the queue.
 
 use std::time::Duration;
 
@@ -14,12 +15,14 @@ use crate::{
 };
 
 impl Machine<'_> {
-    /// Begins a cycle, or ends the wait for one, where the gate says so.
+    /// Re-evaluates the pending work against the gate: starts a cycle, leaves the queue, or starts
+    /// the recovery of a failed node.
     pub(super) fn reconsider(&mut self) {
         match &self.state.phase {
             Phase::Steady => self.begin_or_forget(),
             Phase::Queued { .. } => {
-                // By what is wanted now: an admin may have said "now" since, or taken it back.
+                // Use the current pending work, not the queued job: an administrator may have made
+                // or cancelled an immediate request since.
                 let keep = gate::wanted(&self.state, self.policy).is_some_and(|job| {
                     gate::may_wait(&self.state, self.policy, self.now, &job).is_ok()
                 });
@@ -53,13 +56,15 @@ impl Machine<'_> {
                 self.go(Phase::Probing { job });
             }
         } else {
-            // What was in the way of the last attempt is in nobody's way any more.
+            // No work is pending, so the immediate-apply request and an expired hold-off are
+            // obsolete.
             self.state.at_once = None;
             self.state.hold_off.take_if(|hold_off| hold_off.until <= now);
         }
     }
 
-    /// Orders the effect of the present phase; it has failed `tries` times, the first at `since`.
+    /// Issues the current phase's effect. `tries` counts its earlier failures, and `since` is the
+    /// time of the first one.
     pub(super) fn order_duty(&mut self, tries: u32, since: Option<Timestamp>) {
         if self.reboot_must_wait() {
             return;
@@ -121,7 +126,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Time between two looks at the node's health.
+    /// Returns the interval between health polls: `verify_settle`, clamped to between 1 and 5
+    /// seconds.
     pub(super) fn poll(&self) -> Duration {
         self.policy.verify_settle.clamp(Duration::from_secs(1), Duration::from_secs(5))
     }

@@ -1,5 +1,5 @@
-//! What becomes of a node that has failed: was it the update, does a newer one cure it, and does somebody
-//! take the node as it is?
+//! The transitions for a failed node: deciding whether the update caused the failure, recovering
+//! with a newer update, and `rebootctl accept`.
 
 use super::{Machine, failed};
 use crate::{
@@ -10,17 +10,19 @@ use crate::{
     workloads::health::HealthReport,
 };
 
-/// The part of a reason that may be spent on what ties the failure to the update.
+/// The most bytes of a failure reason that may be spent on the evidence that links the failure to
+/// the update.
 const TIES_BYTES: usize = 180;
-const NOT_THE_CAUSE: &str = ". It is the same after a reboot with the previous packages, so the update is not \
-                             the cause: this does not survive a reboot";
+const NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
 
 impl Machine<'_> {
-    /// The node was not healthy in time. If the update was not the cause, it may be tried again.
+    /// Fails the cycle because the node did not become healthy in time. If the update was not the
+    /// cause, its plan is allowed again.
     pub(super) fn unhealthy(&mut self, mut job: Job, report: HealthReport) {
         if !self.is_update_innocent(&job, &report.missing) {
             let reason = health_reason(&report, "");
-            // A failure without a name cannot be compared after the rollback.
+            // A failure that names no workload cannot be compared with the failures after the
+            // rollback.
             let all_named = report.failing.len() <= report.missing.len();
             if job.undone.is_none() {
                 job.missing =
@@ -32,15 +34,15 @@ impl Machine<'_> {
             self.state.denied.remove(plan);
         }
         let reason = health_reason(&report, NOT_THE_CAUSE);
-        // The group is halted for another reason so far.
+        // Publish the halt again: the existing one still blames the update.
         let halted = false;
         self.go(Phase::Failed { job, cause: Cause::Health, reason, halted, healthy_since: None });
     }
 
-    /// Whether everything that was missing with the update is also missing in a fresh boot after an exact
-    /// rollback. Without that boot, it may be a leftover of the update.
+    /// Returns whether every workload that was down after the update is also down in a fresh boot
+    /// after an exact rollback. Without that boot, the failure could be a leftover of the update.
     fn is_update_innocent(&self, job: &Job, missing: &[String]) -> bool {
-        // A rollback clears the list of reboots.
+        // A rollback resets the reboot history, so any recorded reboot came after the rollback.
         let rebooted = self.state.reboots.last.is_some();
         job.undone.as_ref().is_some_and(|undone| undone.complete && undone.cause == Cause::Health)
             && self.state.rollback_notes.is_none()
@@ -49,37 +51,38 @@ impl Machine<'_> {
             && job.missing.iter().all(|name| missing.contains(name))
     }
 
-    /// Packages have failed by themselves. The next set leaves them out, so nobody is halted for them; but the
-    /// whole set is undone first, as it was to be installed as one.
+    /// Rolls back after a failure that is confined to specific packages. The group is not halted,
+    /// because the next plan leaves those packages out. The entire plan is rolled back, because it
+    /// was meant to be installed as a unit.
     pub(super) fn undo_alone(&mut self, job: Job, reason: String) {
         self.deny(&job, &reason);
         let job = Job { at_boot: false, cures: None, halting: Halting::IfRollbackFails, ..job };
         self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
     }
 
-    /// Somebody takes the node as it is.
+    /// Handles `rebootctl accept`: an administrator accepts the node despite its failures, and the
+    /// cycle goes on to confirm.
     pub(super) fn accept(&mut self, accepted: Accepted) {
         let mut job = match self.state.phase.clone() {
             Phase::Failed { cause: Cause::Reboot, .. } => {
                 return self.ignore(
-                    "a reboot was ordered and has not come; it may still come: reboot this machine by hand \
-                     (`systemctl reboot`)",
+                    "a requested reboot has not happened yet, but still might: reboot this machine manually (`systemctl reboot`)",
                 );
             }
             Phase::Verifying { job, .. } | Phase::Failed { job, .. } => job,
             phase if phase.held().is_some() => {
                 return self.ignore(
-                    "a cycle is under way, and nothing is known to be missing yet: see `rebootctl explain`",
+                    "a cycle is in progress, and no failure has been found yet: see `rebootctl explain`",
                 );
             }
-            _ => return self.ignore("nothing is missing here: no update or reboot has failed"),
+            _ => return self.ignore("nothing to accept: no update or reboot has failed on this machine"),
         };
         if accepted.allow
             && let Some(plan) = &job.plan
         {
             self.state.denied.remove(plan);
         }
-        // Nobody is to be stopped for it any more.
+        // An accepted failure must not halt the group, so mark the halt as done.
         if let Some(undone) = &mut job.undone {
             undone.halted = true;
         }
@@ -87,8 +90,8 @@ impl Machine<'_> {
         self.go(Phase::Confirming { job });
     }
 
-    /// Tries a newer version on a node that has failed, as soon as somebody lets the group go on. The node
-    /// has its slot and is out of service already.
+    /// Starts installing a newer update on a failed node once an administrator has resumed the
+    /// group. The node skips the queue, because it still holds its lock slot and is out of service.
     pub(super) fn cure(&mut self) {
         let Phase::Failed { job, cause, reason, .. } = &self.state.phase else { return };
         if !self.state.may_check() || !gate::is_resumed(&self.state) {
@@ -105,7 +108,8 @@ impl Machine<'_> {
     }
 }
 
-/// The first failures, their ties to the update, where the first unit's log is, and the `conclusion`.
+/// Builds the reason for a failed health verification: the first failures, their links to the
+/// update, the command that shows the first unit's log, and the `conclusion`.
 fn health_reason(report: &HealthReport, conclusion: &str) -> String {
     let ties = (!report.ties.is_empty()).then(|| reason::list(&report.ties, TIES_BYTES));
     let log = report.missing_units().next().map(|unit| format!("log: journalctl -u {unit}"));
@@ -114,7 +118,8 @@ fn health_reason(report: &HealthReport, conclusion: &str) -> String {
     reason::list(&report.failing, reason::MAX_BYTES.saturating_sub(end.len())) + &end
 }
 
-/// The same where a reboot has come in between.
+/// Sends a recovery cycle that a reboot interrupted before it changed anything back to the `Failed`
+/// phase. Returns any other phase unchanged.
 pub(crate) fn interrupted(phase: Phase) -> Phase {
     match phase {
         Phase::Preflight { job: Job { cures: Some(failure), .. } }

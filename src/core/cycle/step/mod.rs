@@ -1,5 +1,6 @@
-//! One step of the agent: state and event in, state and effects out. Total: an event that makes no
-//! sense here is ignored with a reason.
+//! The transition function of the state machine: it takes a state and an event, and returns the new
+//! state and the effects to run. It is total: an event that does not fit the state is ignored, with
+//! a reason.
 
 mod command;
 mod cycle;
@@ -23,25 +24,25 @@ use super::{
 };
 use crate::time::{Mono, Now, backoff};
 
-/// After a blocker was seen, the next look.
+/// How long to wait before probing again after a blocker was found.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(30);
-/// After the node was taken out of service in vain over and over, the next try.
+/// The longest back-off after repeatedly aborted cycles or refused plans.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
-/// So many times are counted: the pause does not grow any more.
+/// The count of aborted cycles saturates here, because the back-off has reached its maximum.
 const MOST_IN_VAIN: u32 = 8;
 
-/// What a step leads to.
+/// The result of one transition of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The new state; durable before any of `effects` is begun.
+    /// The new state. It must be persisted before any of `effects` is started.
     pub state: State,
-    /// Orders, in order.
+    /// The effects to start, in order.
     pub effects: Vec<(EffectId, Effect)>,
-    /// Why the event changed nothing, if it was out of place.
+    /// Why the event was ignored, if it did not fit the state.
     pub ignored: Option<String>,
 }
 
-/// Takes one event.
+/// Applies one event to `state`, and returns the new state and the effects to run.
 #[must_use]
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut machine = Machine::new(state.clone(), policy, now);
@@ -50,11 +51,11 @@ pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     machine.into_step()
 }
 
-/// When the agent must wake up by itself at the latest. Derived from the state, so that no crash can
-/// lose a timer.
+/// Returns the latest time at which the agent must wake up without an event. It is derived from the
+/// state, so that a crash cannot lose a timer.
 #[must_use]
 pub fn next_wakeup(state: &State, now: Now) -> Mono {
-    // The wall clock may jump and windows open by it: look at least once a minute.
+    // Maintenance windows follow the wall clock, which may jump, so wake up at least once a minute.
     let mut next = now.mono.plus(Duration::from_secs(60));
     if let Task::Later { at, .. } = state.task {
         next = next.min(at);
@@ -68,7 +69,7 @@ pub fn next_wakeup(state: &State, now: Now) -> Mono {
     next.max(now.mono)
 }
 
-/// A state on its way to the next one.
+/// The working context of one step: the state being modified, and the effects collected so far.
 pub(crate) struct Machine<'a> {
     pub(crate) state: State,
     pub(crate) policy: &'a Policy,
@@ -105,9 +106,10 @@ impl<'a> Machine<'a> {
                 self.state.store.error = Some((text, since));
             }
             Event::Ask(ask) => self.take_ask(ask),
-            // What is undone is what is denied: a cycle keeps to the denial that it has made.
+            // A rollback relies on its plan being denied, so the denial must stay until the cycle
+            // ends.
             Event::Allow(_) if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is under way: allow it again when that has ended");
+                self.ignore("a cycle is in progress: run `rebootctl allow` again when it has ended");
             }
             Event::Allow(plan) => {
                 self.state.denied.remove(&plan);
@@ -122,7 +124,7 @@ impl<'a> Machine<'a> {
 
     fn take_ask(&mut self, ask: Ask) {
         match ask {
-            // The check follows a running check, staging or cycle.
+            // The requested check starts once any running check, staging or cycle has ended.
             Ask::Check => {
                 self.state.supply.requested = true;
                 self.try_again_now();
@@ -136,7 +138,7 @@ impl<'a> Machine<'a> {
                  strategy",
             ),
             Ask::Apply if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is under way: `rebootctl explain` says where it is");
+                self.ignore("a cycle is in progress: see `rebootctl explain`");
             }
             Ask::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore(
                 "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
@@ -151,7 +153,7 @@ impl<'a> Machine<'a> {
             }
             Ask::Reboot { now } => self.request(now, false),
             Ask::Rehearse { .. } if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is under way: ask for a rehearsal when that has ended");
+                self.ignore("a cycle is in progress: request the rehearsal again when it has ended");
             }
             Ask::Rehearse { now } => self.request(now, true),
             Ask::Cancel => self.cancel(),
@@ -174,11 +176,11 @@ impl<'a> Machine<'a> {
         } else if matches!(self.state.task, Task::Running { id: running, .. } if running == id) {
             self.take_phase_outcome(outcome);
         } else {
-            self.ignore("nobody waits for this effect any more");
+            self.ignore("the result of this effect is no longer needed");
         }
     }
 
-    /// Orders what is due, until nothing is.
+    /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance(&mut self) {
         self.advance_supply();
         self.reconsider();
@@ -191,7 +193,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Numbers an effect and puts it on the list.
+    /// Assigns the next id to `effect`, and adds it to this step's effects.
     fn order(&mut self, effect: Effect) -> EffectId {
         let id = EffectId(self.state.next_effect);
         self.state.next_effect += 1;
@@ -199,8 +201,9 @@ impl<'a> Machine<'a> {
         id
     }
 
-    /// Goes to another phase; its effect is due. What a check asked before the slot came sees of a
-    /// node that the cycle changes is nothing to go by, so its answer is not awaited any more.
+    /// Enters `phase` and marks its effect as due. If the phase holds a lock slot, any running
+    /// check or staging is dropped: its result would be unreliable while the cycle changes the
+    /// node.
     fn go(&mut self, phase: Phase) {
         let mut phase = or_what_it_was_to_cure(phase);
         if let Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } = &mut phase {
@@ -215,7 +218,8 @@ impl<'a> Machine<'a> {
         self.state.task = Task::Due;
     }
 
-    /// Orders the phase's effect again later: it failed with `error`, or (empty) it is a poll.
+    /// Schedules the current phase's effect to run again after `delay`. `error` is the failure that
+    /// caused the retry, or empty for a routine poll.
     fn later(&mut self, delay: Duration, error: String) {
         let (tries, since) = match &self.state.task {
             Task::Running { tries, since, .. } => (*tries, since.unwrap_or(self.now.wall)),
@@ -226,7 +230,7 @@ impl<'a> Machine<'a> {
         self.state.task = Task::Later { at: self.now.mono.plus(delay), tries, error, since };
     }
 
-    /// Failures of the running effect so far, counting the one just reported.
+    /// Returns how often the current effect has failed, including the failure just reported.
     fn failures(&self) -> u32 {
         match self.state.task {
             Task::Running { tries, .. } | Task::Later { tries, .. } => tries.saturating_add(1),
@@ -234,12 +238,13 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Orders the phase's effect again after the usual back-off.
+    /// Schedules a retry of the current phase's effect with exponential back-off.
     fn retry(&mut self, error: String) {
         self.later(backoff(self.failures()), error);
     }
 
-    /// Pauses before the next cycle. What has ended each attempt since some time counts from then on.
+    /// Delays the next cycle by `delay`. If the previous attempt ended with the same verdict code,
+    /// the verdict keeps its original start time.
     fn hold_off(&mut self, delay: Duration, why: Verdict) {
         let since = match &self.state.hold_off {
             Some(old) if old.why.code == why.code => old.why.since,
@@ -249,9 +254,10 @@ impl<'a> Machine<'a> {
         self.state.hold_off = Some(HoldOff { until: self.now.mono.plus(delay), why });
     }
 
-    /// Pauses after the node was taken out of service in vain, each time twice as long: what says no then
-    /// (a drain that does not succeed, a check that cannot be run) often does so until somebody fixes it,
-    /// and meanwhile the node would be in service half of the time only.
+    /// Delays the next cycle after the node was drained for nothing, doubling the delay each time.
+    /// Causes such as a failing drain or a health check that cannot run often persist until an
+    /// administrator fixes them, and without back-off the node would be out of service half of the
+    /// time.
     fn hold_off_after_vain(&mut self, why: Verdict) {
         let times = self.state.in_vain.saturating_add(1).min(MOST_IN_VAIN);
         let delay = BLOCKED_PAUSE.saturating_mul(1 << (times - 1)).min(LONGEST_PAUSE);
@@ -260,15 +266,16 @@ impl<'a> Machine<'a> {
             return self.hold_off(delay, why);
         }
         let text = format!(
-            "{}; taken out of service in vain again, so the next try comes {} min later, or after \
-             `rebootctl check`",
+            "{}; the machine was drained again, but the cycle could not complete: retrying after {}, or run \
+                `rebootctl check` to retry sooner",
             why.text,
-            delay.as_secs() / 60
+            crate::text::duration(delay, crate::text::Precision::OneUnit)
         );
         self.hold_off(delay, Verdict { text, ..why });
     }
 
-    /// An admin looks after it. What one has called off stays off.
+    /// Clears the back-off for a manual check. The pause after an administrator cancelled a cycle
+    /// stays in force.
     fn try_again_now(&mut self) {
         if self.state.hold_off.as_ref().is_some_and(|hold_off| !hold_off.why.is(Word::CalledOff)) {
             self.state.hold_off = None;
@@ -281,7 +288,8 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// A cycle that was to cure a failure and has changed nothing ends where it began: the slot is kept.
+/// Sends a recovery cycle that was aborted before it changed anything back to the `Failed` phase,
+/// so that the node keeps its lock slot. Returns any other phase unchanged.
 pub(crate) fn or_what_it_was_to_cure(phase: Phase) -> Phase {
     match phase {
         Phase::Returning { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack }

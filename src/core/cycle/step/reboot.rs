@@ -1,4 +1,5 @@
-//! Is a reboot needed, may it be made now, and did the request for it arrive?
+//! The transitions of the `Deciding` and `Rebooting` phases: whether a reboot is needed and
+//! allowed, and what happens when the reboot request is accepted, refused or lost.
 
 use super::{BLOCKED_PAUSE, Machine, Outcome, Phase, Verdict, Word, cycle::MAX_TRIES};
 use crate::{
@@ -22,7 +23,8 @@ impl Machine<'_> {
         if job.plan.is_none() {
             self.state.repairs.made();
         }
-        // A reboot was made for all these reasons, and a check has seen since that it did not help.
+        // The last reboot was made for all of these reasons, and a later check found that it did
+        // not clear them.
         let useless = self.state.reboot_needed == evidence
             && matches!(&evidence, Evidence::Yes { reasons } if answered(reasons, &self.state.rebooted_for));
         self.state.reboot_needed = evidence.clone();
@@ -52,8 +54,8 @@ impl Machine<'_> {
             Outcome::RebootAccepted => self.later(self.policy.reboot_timeout, String::new()),
             Outcome::Awaited(awaited) => self.wait_for(awaited),
             Outcome::Verified(report) if self.looks_on() => self.look_on(report.awaited),
-            // The only request there was is known to have been refused: no reboot can come of it. What
-            // asked for it (evidence, an admin) is still in the state, and asks again.
+            // The only reboot request was refused, so no reboot can follow from it. The reboot
+            // reasons or the administrator's request stay in the state, and trigger another cycle.
             Outcome::ApplyRefused(why) if requests <= 1 && job.at_boot => {
                 self.stage_anew(job, why);
             }
@@ -63,7 +65,8 @@ impl Machine<'_> {
             Outcome::HookFailed(why) if requests <= 1 => {
                 self.not_rebooted(job, Verdict::new(Word::HookFailed, why));
             }
-            // An earlier request may still come. Requests are few, and an inhibitor may last: no hurry.
+            // An earlier request may still cause a reboot. Retry slowly: attempts are limited, and
+            // an inhibitor may be held for a long time.
             Outcome::RebootRefused(error) | Outcome::HookFailed(error) => {
                 self.later(self.policy.reboot_timeout, error);
             }
@@ -75,7 +78,8 @@ impl Machine<'_> {
         }
     }
 
-    /// No reboot is under way: the slot is given back, by way of what an update without one needs.
+    /// Ends the cycle without its reboot. Workloads are still restored and verified first, unless
+    /// the plan was to be installed during the boot and so nothing has changed.
     fn not_rebooted(&mut self, job: Job, why: Verdict) {
         if job.at_boot {
             return self.give_back(job, why);
@@ -84,22 +88,24 @@ impl Machine<'_> {
         self.go(Phase::Restoring { job });
     }
 
-    /// Leaves the wait for a reboot where it must not be requested (again). True when it is dealt with.
+    /// Fails, postpones or skips the reboot if the request limit is reached or the maintenance
+    /// window has closed. Returns true if so; the caller must then not issue the reboot.
     pub(super) fn reboot_must_wait(&mut self) -> bool {
         let Phase::Rebooting { job, requests, .. } = self.state.phase.clone() else { return false };
         if requests >= MAX_REBOOT_REQUESTS {
-            let reason = format!("the reboot did not come after {requests} requests");
+            let reason = format!("the machine did not reboot after {requests} requests");
             self.fail(job, Cause::Reboot, reason);
             self.order_duty(0, None);
             return true;
         }
-        // The earlier request may still be carried out, so the slot stays; a new one waits.
+        // An earlier request may still be carried out, so keep the lock slot, and repeat the
+        // request in the next window.
         match gate::may_reboot(self.policy, self.now, &job) {
             Err(why) if requests > 0 => {
                 self.later(BLOCKED_PAUSE, why.text);
                 true
             }
-            // It has waited for what was still starting, and now it is too late.
+            // The window closed while the reboot was waiting for workloads to finish starting.
             Err(why) => {
                 self.not_rebooted(job, why);
                 self.order_duty(0, None);

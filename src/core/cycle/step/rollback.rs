@@ -1,4 +1,4 @@
-//! The cycle for a rollback that an administrator has requested.
+//! The transitions for a rollback that an administrator has requested with `rebootctl rollback`.
 
 use super::Machine;
 use crate::{
@@ -17,7 +17,7 @@ impl Machine<'_> {
                  strategy",
             );
         } else if self.state.phase.held().is_some() {
-            self.ignore("a cycle is under way: `rebootctl explain` says where it is");
+            self.ignore("a cycle is in progress: see `rebootctl explain`");
         } else if !request.now && !self.window_opens_in_time(&request) {
             self.ignore(&format!(
                 "the saved packages expire at {:.0}, before the next maintenance window: add --now",
@@ -42,7 +42,7 @@ impl Machine<'_> {
 
     /// Starts the rollback on the drained machine.
     pub(super) fn begin_rollback(&mut self, job: Job) {
-        // The staged plan was resolved against the versions that are about to go.
+        // The staged plan was resolved against the versions that the rollback is about to remove.
         self.state.staged = None;
         self.state.refused = None;
         self.state.supply.requested = true;
@@ -50,7 +50,8 @@ impl Machine<'_> {
         self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
     }
 
-    /// Keeps the reason for `explain`, unless the administrator has requested another rollback meanwhile.
+    /// Stores the executor's refusal for `rebootctl explain`, unless the administrator has
+    /// requested a different rollback meanwhile.
     pub(super) fn refuse_rollback(&mut self, job: &Job, why: String) {
         let request = self.state.rollback.as_mut();
         if let Some(request) = request.filter(|request| Some(&request.plan) == job.plan.as_ref()) {

@@ -1,4 +1,5 @@
-//! Checking and staging: beside the cycle, and never while a slot is held.
+//! The transitions of update preparation: checking for updates and staging them. Preparation runs
+//! independently of the cycle, and pauses while a cycle changes the machine.
 
 use std::time::Duration;
 
@@ -17,18 +18,18 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// Shortest time between a failure and the next check; doubled with each further one.
+/// The delay before retrying after the first failed check. It doubles with each further failure.
 const FIRST_RETRY: Duration = Duration::from_secs(20);
-/// Longest time between a failure and the next check.
+/// The longest delay before retrying a failed check.
 const LONGEST_RETRY: Duration = Duration::from_secs(4 * 3600);
-/// And no longer than so many usual times between checks.
+/// The delay before retrying a failed check is also capped at this many check intervals.
 const MOST_INTERVALS: u32 = 6;
 
-/// Between two looks at a connection that was metered.
+/// How long to wait before testing a metered connection again.
 const METERED_PAUSE: Duration = Duration::from_secs(300);
 
 impl Machine<'_> {
-    /// Starts a check that is due.
+    /// Starts an update check if one is due and allowed.
     pub(super) fn advance_supply(&mut self) {
         let idle = self.state.supply.task == SupplyTask::Idle;
         let due = self.state.supply.requested || self.state.supply.next_check <= self.now.mono;
@@ -41,8 +42,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Under a changed policy the next check comes no later than if it had been in force all along; a
-    /// plan that was chosen by other rules is replaced at once.
+    /// Brings the next update check forward if the new policy's interval is shorter. If the staged
+    /// plan was selected under different rules, requests a check immediately.
     pub(super) fn hasten_check(&mut self) {
         let refused = self.state.refused.is_some();
         if self.state.staged.as_ref().map_or(refused, |s| s.choice != self.policy.choice) {
@@ -84,10 +85,10 @@ impl Machine<'_> {
                 let text = format!("staging {} failed: {error}", plan.id.short());
                 self.supply_failed(Word::StageFailed, &text);
             }
-            (task, outcome) => {
-                // An answer of another kind than the order: the outside is confused, not we.
-                self.ignore(&format!("{} does not answer {task:?}", outcome.word()));
-                self.supply_failed(Word::CheckFailed, "the check was answered with something else");
+            (_, outcome) => {
+                // The outcome does not belong to the running effect. Treat it as a failed check.
+                self.ignore(&format!("unexpected result of a check or staging: {}", outcome.word()));
+                self.supply_failed(Word::CheckFailed, "the check returned an unexpected result");
             }
         }
     }
@@ -107,7 +108,7 @@ impl Machine<'_> {
         self.state.supply.offered = plan.as_ref().map(|plan| plan.id.clone());
         match &reboot {
             Evidence::No => self.state.rebooted_for.clear(),
-            // What has been answered since asks again when it comes again.
+            // Forget reboot reasons that have cleared, so that they count again if they return.
             Evidence::Yes { reasons } if answered(reasons, &self.state.rebooted_for) => {
                 self.state.rebooted_for.clone_from(reasons);
             }
@@ -152,7 +153,7 @@ impl Machine<'_> {
                 self.state.supply.checks,
             )
         };
-        // A moment that the clock has passed meanwhile is one second away.
+        // If the channel's recheck time has already passed, check again in one second.
         let until = |at: Timestamp| {
             Duration::try_from(at.duration_since(self.now.wall)).unwrap_or(Duration::ZERO)
         };
@@ -160,7 +161,8 @@ impl Machine<'_> {
         self.state.supply.next_check = self.now.mono.plus(delay);
     }
 
-    /// What is to be fetched waits for another connection. That is no failure.
+    /// Postpones checking and staging while the connection is metered. This does not count as a
+    /// failure.
     fn supply_waits(&mut self, why: &str) {
         self.problem(Verdict::new(Word::Metered, why));
         let delay = METERED_PAUSE.min(self.policy.check_interval);
@@ -173,7 +175,8 @@ impl Machine<'_> {
         self.state.supply.next_check = self.now.mono.plus(delay);
     }
 
-    /// Says why nothing is checked or staged, and since when.
+    /// Ends the running check or staging, and records why. If the previous problem had the same
+    /// verdict code, its start time is kept.
     fn problem(&mut self, found: Verdict) {
         let supply = &mut self.state.supply;
         let since = supply
@@ -186,7 +189,7 @@ impl Machine<'_> {
         supply.task = SupplyTask::Idle;
     }
 
-    /// Counts a failure; answers with how long to wait after it.
+    /// Counts a failed check or staging, and returns the back-off delay before the next check.
     fn failed_once_more(&mut self) -> Duration {
         let before = self.state.supply.failures;
         self.state.supply.failures = before.saturating_add(1);

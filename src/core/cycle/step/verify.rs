@@ -1,4 +1,5 @@
-//! Is the node well again? After an update or a reboot, and after an update that failed.
+//! The transitions that restore workloads and verify the node's health after an update or a reboot,
+//! and that keep watching a node whose update failed.
 
 use std::time::Duration;
 
@@ -9,15 +10,16 @@ use crate::{
     workloads::health::{Awaited, HealthReport},
 };
 
-/// Between two looks at a node whose update failed. Shorter than the executor stays without a call:
-/// it remembers from look to look what keeps restarting.
+/// The interval between health polls on a failed node. It must be shorter than the executor's idle
+/// timeout, because the executor tracks restart loops in memory from one poll to the next.
 const FAILED_POLL: Duration = Duration::from_secs(15);
 
 impl Machine<'_> {
     pub(super) fn restored(&mut self, job: Job, outcome: Outcome) {
         match outcome {
             Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
-            // What could not be restored shows up as not healthy.
+            // Continue even if restoring failed: verification reports any workload that is still
+            // down.
             Outcome::Restored(_) | Outcome::Failed(_) => {
                 self.go(Phase::Verifying { job, healthy_since: None, failing: Vec::new() });
             }
@@ -53,11 +55,12 @@ impl Machine<'_> {
     pub(super) fn confirmed(&mut self, job: Job, outcome: Outcome) {
         match outcome {
             Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
-            // The next boot would leave it, and nobody would know.
+            // The next boot would silently abandon an unconfirmed image, so fail the cycle.
             Outcome::Failed(error) if job.is_trial() => {
-                self.fail(job, Cause::Health, format!("it cannot be confirmed: {error}"));
+                self.fail(job, Cause::Health, format!("cannot confirm the new image: {error}"));
             }
-            // The node is healthy; a stage that cannot be cleaned up must not keep the fleet waiting.
+            // The node is healthy, so a failure to clean up the staged files must not keep the
+            // fleet waiting.
             Outcome::Confirmed | Outcome::Failed(_) => self.leave(job),
             other => self.confused(&other),
         }
@@ -73,7 +76,8 @@ impl Machine<'_> {
                     self.go(Phase::Undoing { job, cause, reason, halted: true, orders: 0 });
                 }
                 Outcome::Halted => self.halted(job, cause, reason),
-                // The update may be what keeps the halt from being published: etcd may run here.
+                // Roll back without waiting for the halt: the update may have broken an etcd member
+                // on this machine.
                 Outcome::Failed(_) if self.can_undo(&job, cause) => {
                     self.go(Phase::Undoing { job, cause, reason, halted: false, orders: 0 });
                 }
@@ -88,7 +92,8 @@ impl Machine<'_> {
         };
         let since = report.healthy().then(|| healthy_since.unwrap_or(self.now.mono));
         let settled = since.is_some_and(|s| self.now.mono.since(s) >= self.policy.verify_settle);
-        // A reboot that may still come keeps the slot, however healthy the node looks meanwhile.
+        // Keep the lock slot while a requested reboot may still happen, even if the node is
+        // healthy.
         if settled && cause != Cause::Reboot {
             return self.go(Phase::Confirming { job });
         }
@@ -97,7 +102,8 @@ impl Machine<'_> {
         self.later(FAILED_POLL, String::new());
     }
 
-    /// What was ordered has not begun, since it would interrupt what is still starting. That was no try.
+    /// Postpones a rollback or reboot that would interrupt workloads that are still starting. The
+    /// postponed attempt does not count toward the limit.
     pub(super) fn wait_for(&mut self, awaited: Vec<Awaited>) {
         if let Phase::Undoing { orders: ordered, .. } | Phase::Rebooting { requests: ordered, .. } =
             &mut self.state.phase
@@ -107,13 +113,14 @@ impl Machine<'_> {
         self.look_on(awaited);
     }
 
-    /// An undo or a reboot waits for what is still starting.
+    /// Returns whether a rollback or a reboot is waiting for workloads to finish starting.
     pub(super) fn looks_on(&self) -> bool {
         matches!(self.state.phase, Phase::Undoing { .. } | Phase::Rebooting { .. })
             && !self.state.patience.awaited.is_empty()
     }
 
-    /// Looks until nothing is starting any more; then what waits for that is ordered.
+    /// Keeps polling while workloads are still starting. Once none is, the postponed rollback or
+    /// reboot becomes due.
     pub(super) fn look_on(&mut self, awaited: Vec<Awaited>) {
         self.state.patience.look(awaited, self.now.mono);
         if self.state.patience.awaited.is_empty() {
@@ -123,24 +130,26 @@ impl Machine<'_> {
         }
     }
 
-    /// The group is halted; what is left is to watch the node.
+    /// Records that the group's halt is published. From then on, the failed node only polls its
+    /// health.
     fn halted(&mut self, mut job: Job, cause: Cause, reason: String) {
         if let Some(undone) = &mut job.undone {
             undone.halted = true;
         }
-        // What was seen of the lock may be from before.
+        // Discard the lock store snapshot, which may predate the halt.
         self.state.store.view = None;
         self.state.phase = Phase::Failed { job, cause, reason, halted: true, healthy_since: None };
         self.later(FAILED_POLL, String::new());
     }
 }
 
-/// What a look says. Not being able to look is wrong, too.
+/// Extracts the health report from the outcome of `Verify`. A failure to read the node's health
+/// counts as unhealthy.
 fn report(outcome: Outcome) -> Result<HealthReport, Box<Outcome>> {
     match outcome {
         Outcome::Verified(report) => Ok(report),
         Outcome::Failed(error) => Ok(HealthReport {
-            failing: vec![format!("health cannot be read: {error}")],
+            failing: vec![format!("cannot check the machine's health: {error}")],
             ..HealthReport::default()
         }),
         other => Err(Box::new(other)),

@@ -1,9 +1,11 @@
-//! Units that are not restarted whatever systemd says of them, by name.
+//! Built-in lists of units that are never restarted for replaced files, whatever their systemd
+//! properties are.
 
 use super::fate::Fate;
 use crate::glob::matches;
 
-/// Guests' own services, which the names of hosts' would stand for as well: like any other.
+/// Guest agents, which are safe to restart. They are listed because the patterns for virtualisation
+/// hosts would match them too.
 const GUEST: [&str; 4] = [
     "qemu-guest-agent.service",
     "qemu-ga.service",
@@ -11,11 +13,12 @@ const GUEST: [&str; 4] = [
     "xen-guest-agent.service",
 ];
 
-/// What a restart would take down with it, or cut off: only a reboot brings it to new files. What its
-/// own package restarts with each update (`ModemManager`, multipathd) is not among it.
+/// Units whose restart would take down or disconnect other things, so they need a reboot instead;
+/// grouped by reason. Services that their own package restarts on every update (`ModemManager`,
+/// multipathd) are not listed.
 const BY_REBOOT: [(&str, &[&str]); 7] = [
-    ("the bus would lose everybody who is on it", &["dbus.service", "dbus-broker.service"]),
-    ("logins would be lost", &["systemd-logind.service", "elogind.service"]),
+    ("a restart would disconnect all D-Bus clients", &["dbus.service", "dbus-broker.service"]),
+    ("a restart would end login sessions", &["systemd-logind.service", "elogind.service"]),
     (
         "it runs containers",
         &[
@@ -41,7 +44,7 @@ const BY_REBOOT: [(&str, &[&str]); 7] = [
     ),
     ("it runs virtual machines", &["libvirt*", "virt*.service", "virt*.socket", "xen*", "qemu-*"]),
     (
-        "desktops would be lost",
+        "a restart would end desktop sessions",
         &[
             "gdm*.service",
             "sddm*.service",
@@ -56,7 +59,7 @@ const BY_REBOOT: [(&str, &[&str]); 7] = [
         ],
     ),
     (
-        "the network would be cut",
+        "a restart would interrupt the network",
         &[
             "networking.service",
             "NetworkManager.service",
@@ -71,18 +74,19 @@ const BY_REBOOT: [(&str, &[&str]); 7] = [
             "bluetooth.service",
         ],
     ),
-    ("disks would be lost", &["iscsid.service", "open-iscsi.service", "zfs-*", "drbd*", "dm-*"]),
+    ("a restart would disconnect storage", &["iscsid.service", "open-iscsi.service", "zfs-*", "drbd*", "dm-*"]),
 ];
 
-/// What ends by itself, or is somebody's.
+/// Units that are left alone because they belong to a user, exit by themselves or cannot be
+/// restarted; grouped by reason.
 const LEFT: [(&str, &[&str]); 4] = [
-    ("a user's, who must log in again", &["session-*.scope", "user@*", "user-*"]),
+    ("it belongs to a user, who must log in again", &["session-*.scope", "user@*", "user-*"]),
     (
-        "somebody may be logged in there",
+        "a user may be logged in through it",
         &["*getty@*", "*getty.service", "incus-agent.service", "lxd-agent.service"],
     ),
     (
-        "it ends by itself",
+        "it exits by itself",
         &[
             "apt-daily*.service",
             "unattended-upgrades.service",
@@ -100,7 +104,8 @@ const LEFT: [(&str, &[&str]); 4] = [
     ("systemd cannot restart it", &["*.scope", "*.slice", "*.mount", "*.swap", "*.socket"]),
 ];
 
-/// Nothing, where a unit is like any other; else its fate, and why.
+/// Returns `Ok` for an ordinary unit, or the action and its reason if the unit is on one of the
+/// built-in lists.
 pub(super) fn of(name: &str) -> Result<(), (Fate, &'static str)> {
     let find = |(_, globs): &&(&str, &[&str])| globs.iter().any(|glob| matches(glob, name));
     if GUEST.contains(&name) {

@@ -1,17 +1,17 @@
-//! What becomes of a service that uses replaced files.
+//! The actions that lockkeeper can take for a service that still uses replaced files.
 
 use serde::{Deserialize, Serialize};
 
-/// What is to become of a unit.
+/// The action chosen for a unit that still uses replaced files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fate {
-    /// It is restarted at the end of an update.
+    /// Restart the unit at the end of an update.
     Restart,
-    /// systemd re-executes itself, which disturbs nothing.
+    /// Have systemd re-execute itself, which disrupts no service.
     Reexecute,
-    /// Only a reboot brings it to the new files.
+    /// Reboot the machine, because the unit cannot be restarted safely.
     Reboot,
-    /// Nothing.
+    /// Leave the unit running with the replaced files.
     Leave,
 }

@@ -1,4 +1,5 @@
-//! What runs on files that are not the installed ones any more, and what is to become of it.
+//! Decides what to do about stale services, whose processes still use files that an update has
+//! replaced: restart them, reboot, or leave them alone. The `stale` crate finds the processes.
 
 use std::collections::BTreeMap;
 
@@ -14,78 +15,76 @@ use crate::{
 mod classes;
 mod fate;
 
-/// systemd itself: process 1 of the node.
+/// The unit of PID 1, the systemd system manager.
 pub const MANAGER: &str = "init.scope";
-/// The agent's unit.
 pub const AGENT: &str = "lockkeeperd.service";
 
-/// One process that still uses a file that was deleted or replaced.
+/// A process that still uses a deleted or replaced file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its id.
     pub pid: u32,
-    /// What the kernel calls it.
+    /// The process name, as the kernel reports it.
     pub name: String,
-    /// The unit of the system's manager it belongs to.
+    /// The system unit that the process belongs to, if any.
     pub unit: Option<String>,
-    /// One such file: a program, a library, or a script.
+    /// One of the replaced files that the process uses: a program, a library or a script.
     pub file: String,
 }
 
-/// One look at all processes.
+/// The result of scanning all processes for replaced files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
-    /// Those that use old files, by id.
+    /// The processes that use replaced files, ordered by PID.
     pub stale: Vec<Process>,
-    /// Processes that were looked at.
+    /// The number of processes inspected.
     pub seen: usize,
-    /// Processes with another root (containers): their files are not the node's.
+    /// The number of processes skipped because they have a different root directory, as in
+    /// containers.
     pub elsewhere: usize,
-    /// Processes that must not be looked at.
+    /// The number of processes that could not be inspected for lack of permission.
     pub hidden: usize,
 }
 
-/// A service as systemd shows it: what decides whether it can be restarted.
+/// The systemd properties of a service that determine whether it can be restarted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// `loaded`, `not-found`, `masked`, …
+    /// The unit's load state, such as `loaded`, `not-found` or `masked`.
     pub load: String,
-    /// `simple`, `oneshot`, …
+    /// The service's `Type=`, such as `simple` or `oneshot`.
     pub service_type: String,
-    /// What keeps it from being restarted.
     pub obstacle: Option<Obstacle>,
-    /// Its file on disk differs from what systemd has read.
+    /// Whether the unit file on disk has changed since systemd loaded it.
     pub outdated: bool,
 }
 
-/// What keeps a service from being restarted.
+/// Why a service cannot be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// It was made at run time, without a file.
+    /// The unit is transient: it was created at run time, and has no unit file.
     Transient,
-    /// It serves one connection of a socket, which a restart would lose.
+    /// The service handles a single socket connection, which a restart would drop.
     Connection,
-    /// `RefuseManualStart=` or `RefuseManualStop=`.
+    /// The unit sets `RefuseManualStart=` or `RefuseManualStop=`.
     Refuses,
 }
 
-/// How far lockkeeper goes with services that use old files.
+/// How lockkeeper handles services that use replaced files (`services.restart`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// They are restarted at the end of an update, or are a reason for a reboot. The default.
+    /// Restart stale services at the end of an update, or reboot for those that cannot be
+    /// restarted. This is the default.
     Auto,
-    /// They are shown.
+    /// Only report stale services.
     List,
-    /// They are not looked for.
+    /// Do not scan for stale services.
     Off,
 }
 
 impl Mode {
-    /// Every choice.
     pub const ALL: [Self; 3] = [Self::Auto, Self::List, Self::Off];
 
-    /// Its word in configuration files.
+    /// Returns the value as it is written in configuration files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -96,59 +95,60 @@ impl Mode {
     }
 }
 
-/// What the admin says of services; names are globs with `*`.
+/// The administrator's settings for stale services. The lists hold unit names, in which `*` is a
+/// wildcard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// How far to go.
     pub mode: Mode,
-    /// Left alone.
+    /// Units that are never restarted, and never cause a reboot (`services.never`).
     pub never: Vec<String>,
-    /// Not restarted, but a reason for a reboot.
+    /// Units that cause a reboot instead of being restarted (`services.by_reboot`).
     pub by_reboot: Vec<String>,
-    /// Neither restored nor verified, so not restarted either.
+    /// Units in `workloads.ignore`. They are neither restored nor verified, so they are not
+    /// restarted either.
     pub ignore: Vec<String>,
 }
 
-/// A unit with processes that use old files.
+/// A unit whose processes use replaced files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleUnit {
-    /// `web.service`; of processes without a unit, what the kernel calls them.
+    /// The unit's name, such as `web.service`, or the process name for processes outside any unit.
     pub name: String,
-    /// Process ids.
+    /// The PIDs of the unit's stale processes.
     pub processes: Vec<u32>,
-    /// Some of the old files.
+    /// A sample of the replaced files that the unit uses.
     pub files: Vec<String>,
-    /// What is to become of it.
-    pub fate: Fate,
-    /// Why so, as it follows a colon.
+    #[serde(rename = "fate")] pub fate: Fate,
+    /// The reason for the action, as a sentence fragment. Empty for an ordinary restart.
     pub why: String,
 }
 
-/// All of them, by name.
+/// All units that use replaced files, and the action chosen for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The units.
+    /// The stale units, sorted by name.
     pub units: Vec<StaleUnit>,
-    /// Processes with another root (containers), which were left out.
+    /// The number of processes skipped because they have a different root directory, as in
+    /// containers.
     pub elsewhere: usize,
-    /// Processes that must not be looked at.
+    /// The number of processes that could not be inspected for lack of permission.
     pub hidden: usize,
-    /// What was restarted, or re-executed, for the last update.
+    /// The units that were restarted or re-executed after the last update.
     #[serde(default)]
     pub restarted: Vec<String>,
-    /// How the reboot that is asked for is to be made, where there is a choice.
+    /// The verdict that says which kind of reboot is planned, if fast reboots are enabled.
     #[serde(default)]
-    pub way: Option<Verdict>,
+    #[serde(rename = "way")] pub way: Option<Verdict>,
 }
 
 impl Report {
-    /// The names of the units with this fate.
+    /// Returns the names of the units for which `action` was chosen.
     pub fn with(&self, fate: Fate) -> impl Iterator<Item = &str> {
         self.units.iter().filter(move |unit| unit.fate == fate).map(|unit| unit.name.as_str())
     }
 
-    /// Why a reboot is needed, one sentence a unit. They do not change while nothing else does: that
-    /// a reboot did not help is seen by reasons that stay the same.
+    /// Returns one reboot reason for each unit that needs a reboot. The sentences must be stable,
+    /// because unchanged reasons are how the agent detects that a reboot did not help.
     #[must_use]
     pub fn reasons(&self) -> Vec<String> {
         let sentence = |name: &str| Reason::Service(name).to_string();
@@ -157,7 +157,8 @@ impl Report {
 }
 
 impl Report {
-    /// What people should know: what is to be restarted, what was, and what stays as it is.
+    /// Returns the verdicts that list which stale units will be restarted, need a reboot, are left
+    /// alone, or were already restarted.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
         let all = |names: Vec<String>| (!names.is_empty()).then(|| names.join(", "));
@@ -165,15 +166,15 @@ impl Report {
         let names = |fate| with(fate).map(|unit| unit.name.clone());
         let whys = |fate| with(fate).map(|unit| format!("{} ({})", unit.name, unit.why)).collect();
         let due = all(names(Fate::Restart).chain(names(Fate::Reexecute)).collect()).map(|names| {
-            let text = "these use files that were replaced, and are restarted with the next update";
+            let text = "these services still use replaced files, and will be restarted with the next update";
             Verdict::new(Word::StaleRestart, format!("{text}: {names}"))
         });
         let reboot = all(whys(Fate::Reboot)).map(|names| {
-            let text = "only a reboot brings these to the files that are installed";
+            let text = "these services still use replaced files, and need a reboot";
             Verdict::new(Word::StaleReboot, format!("{text}: {names}"))
         });
         let left = all(whys(Fate::Leave)).map(|names| {
-            let text = "these use files that were replaced, and are left alone";
+            let text = "these services or processes still use replaced files, and will not be restarted";
             Verdict::new(Word::StaleLeft, format!("{text}: {names}"))
         });
         let done = all(self.restarted.clone()).map(|names| {
@@ -184,8 +185,9 @@ impl Report {
     }
 }
 
-/// Decides about everything a scan has found. `facts`: those services of it that systemd knows.
-/// `restarted`: what was restarted, or re-executed, already.
+/// Groups the stale processes by unit, and chooses an action for each unit. `facts` covers the
+/// services that systemd knows; `restarted` lists the units that were already restarted or
+/// re-executed.
 #[must_use]
 pub fn judge(
     scan: &Scan,
@@ -228,7 +230,8 @@ fn fate(name: &str, facts: Option<&Facts>, rules: &Rules, restarted: &[String]) 
     (fate, why)
 }
 
-/// What becomes of a unit where `services.restart` is "auto"; what is not the rule has a reason.
+/// Chooses a unit's action as if `services.restart` were "auto". Returns `Ok` for an ordinary
+/// restart or re-execution, and `Err` with the action and its reason for an exception.
 fn unlimited(
     name: &str,
     facts: Option<&Facts>,
@@ -237,22 +240,22 @@ fn unlimited(
 ) -> Result<Fate, (Fate, &'static str)> {
     let again = restarted.iter().any(|unit| unit == name);
     if name == MANAGER {
-        let why = "systemd has re-executed itself, and uses them still";
+        let why = "systemd still uses replaced files after re-executing itself";
         return if again { Err((Fate::Reboot, why)) } else { Ok(Fate::Reexecute) };
     }
     if any_matches(&rules.never, name) {
-        return Err((Fate::Leave, "services.never has it"));
+        return Err((Fate::Leave, "it is listed in services.never"));
     }
     if any_matches(&rules.ignore, name) {
-        return Err((Fate::Leave, "workloads.ignore has it"));
+        return Err((Fate::Leave, "it is listed in workloads.ignore"));
     }
     if any_matches(&rules.by_reboot, name) {
-        return Err((Fate::Reboot, "services.by_reboot has it"));
+        return Err((Fate::Reboot, "it is listed in services.by_reboot"));
     }
     classes::of(name)?;
     let Some(facts) = facts else { return Err((Fate::Leave, "systemd does not know it")) };
     restartable(facts)?;
-    let why = "it was restarted, and uses them still";
+    let why = "it still uses replaced files after a restart";
     if again { Err((Fate::Leave, why)) } else { Ok(Fate::Restart) }
 }
 
@@ -260,16 +263,16 @@ fn restartable(facts: &Facts) -> Result<(), (Fate, &'static str)> {
     match facts.load.as_str() {
         "loaded" => {}
         "not-found" => return Err((Fate::Leave, "its unit file is gone")),
-        _ => return Err((Fate::Leave, "its unit file cannot be used")),
+        _ => return Err((Fate::Leave, "its unit file cannot be loaded")),
     }
     if facts.service_type == "oneshot" {
-        return Err((Fate::Leave, "it ends by itself"));
+        return Err((Fate::Leave, "it exits by itself"));
     }
     match facts.obstacle {
         None => Ok(()),
-        Some(Obstacle::Transient) => Err((Fate::Leave, "it was made at run time")),
-        Some(Obstacle::Connection) => Err((Fate::Leave, "it serves one connection")),
-        Some(Obstacle::Refuses) => Err((Fate::Reboot, "it refuses to be restarted")),
+        Some(Obstacle::Transient) => Err((Fate::Leave, "it is a transient unit")),
+        Some(Obstacle::Connection) => Err((Fate::Leave, "it serves a single connection")),
+        Some(Obstacle::Refuses) => Err((Fate::Reboot, "it refuses manual restarts")),
     }
 }
 
@@ -361,9 +364,9 @@ mod tests {
         for (facts, expected, why) in [
             (None, Fate::Leave, "does not know"),
             (Some(Facts { load: "not-found".into(), ..loaded() }), Fate::Leave, "gone"),
-            (Some(Facts { load: "bad-setting".into(), ..loaded() }), Fate::Leave, "cannot be used"),
-            (Some(blocked(Obstacle::Transient)), Fate::Leave, "at run time"),
-            (Some(Facts { service_type: "oneshot".into(), ..loaded() }), Fate::Leave, "ends"),
+            (Some(Facts { load: "bad-setting".into(), ..loaded() }), Fate::Leave, "cannot be loaded"),
+            (Some(blocked(Obstacle::Transient)), Fate::Leave, "transient"),
+            (Some(Facts { service_type: "oneshot".into(), ..loaded() }), Fate::Leave, "exits"),
             (Some(blocked(Obstacle::Connection)), Fate::Leave, "connection"),
             (Some(blocked(Obstacle::Refuses)), Fate::Reboot, "refuses"),
         ] {
@@ -416,11 +419,10 @@ mod tests {
         assert_eq!(
             told,
             [
-                "these use files that were replaced, and are restarted with the next update: \
-                 web.service",
-                "only a reboot brings these to the files that are installed: dbus.service (the bus \
-                 would lose everybody who is on it)",
-                "these use files that were replaced, and are left alone: proc (it belongs to no unit)",
+                "these services still use replaced files, and will be restarted with the next update: web.service",
+                "these services still use replaced files, and need a reboot: dbus.service (a restart would \
+                    disconnect all D-Bus clients)",
+                "these services or processes still use replaced files, and will not be restarted: proc (it belongs to no unit)",
             ]
         );
         let done = judge(&Scan::default(), &facts, &rules(), &["web.service".to_owned()]);
