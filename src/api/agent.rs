@@ -1,7 +1,7 @@
-//! The agent's D-Bus interfaces and the documents they answer with.
+//! The agent's D-Bus interfaces, and the JSON documents that they return.
 //!
-//! `org.lockkeeper1.Status` is for everyone; `org.lockkeeper1.Control` is for root and the group
-//! `lockkeeper` (the bus policy says so, interface by interface).
+//! Any user may call `org.lockkeeper1.Status`. The bus policy restricts `org.lockkeeper1.Control`
+//! to root and the group `lockkeeper`.
 
 use std::collections::BTreeMap;
 
@@ -29,179 +29,180 @@ use crate::{
     rollback::RollbackPreview,
 };
 
-/// Format of [`StatusDoc`].
+/// The format version of [`StatusDoc`].
 pub const SCHEMA: u32 = 1;
 
-/// Answer of `Status`; what `rebootctl status --json` prints.
+/// The reply to `Status`, which `rebootctl status --json` prints.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StatusDoc {
-    /// [`SCHEMA`].
+    /// The format version of this document ([`SCHEMA`]).
     pub schema: u32,
-    /// Version of the agent.
+    /// The agent's version number.
     pub agent: String,
-    /// This node's id.
     pub node: String,
-    /// Its host name.
+    /// This node's host name.
     pub name: String,
-    /// `off`, `reboot`, `etcd-lock` or `fleet-lock`.
+    /// The configured strategy: `off`, `reboot`, `etcd-lock` or `fleet-lock`.
     pub strategy: String,
-    /// The lock groups.
+    /// The lock groups that this node belongs to.
     pub groups: Vec<String>,
-    /// Where in the cycle the node is (`Phase::word`).
+    /// The name of the node's current phase in the update cycle (`Phase::name`).
     pub phase: String,
-    /// Why.
+    /// The main reason why the agent is acting or waiting.
     pub verdict: Verdict,
-    /// What else there is to know.
+    /// Additional verdicts that an administrator should know about.
     pub also: Vec<Verdict>,
-    /// The running boot.
+    /// The id of the current boot.
     pub boot_id: String,
-    /// The plan that is staged.
+    /// The plan that is downloaded and ready to install.
     pub staged: Option<Plan>,
-    /// What has a newer version and is left as it is.
+    /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBack>,
-    /// Reasons of a pending reboot.
+    /// The reasons why a reboot is pending. Empty if none is.
     pub reboot_needed: Vec<String>,
-    /// An admin asked for a reboot.
+    /// Whether an administrator has requested a reboot.
     pub reboot_requested: bool,
-    /// Last good check.
+    /// When the last successful update check finished.
     pub last_check: Option<Timestamp>,
-    /// The last cycle that ended.
+    /// The result of the most recently finished cycle.
     pub last_cycle: Option<LastCycle>,
-    /// When the machine was back from the last reboot that lockkeeper made.
+    /// When the machine came back from the last reboot that lockkeeper initiated.
     #[serde(default)]
     pub last_reboot: Option<Timestamp>,
-    /// How far staging or installing has come, while it goes on.
+    /// The progress of staging or installation, while either is running.
     pub progress: Option<Progress>,
-    /// The maintenance windows now, in words.
+    /// A human-readable description of the current maintenance window status.
     pub window: String,
-    /// Why a changed configuration is not in force.
+    /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
-    /// The lock of each group, in the order of `groups`; that of etcd's members last, if it is in use.
+    /// The lock of each group, in the order of `groups`. The lock for etcd members comes last, if
+    /// it is in use.
     pub locks: Vec<LockDoc>,
 }
 
-/// Answer of `Turn`.
+/// The reply to `Turn`: the progress of a `rebootctl run` request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TurnDoc {
-    /// How far it has come.
     pub turn: Turn,
-    /// What it waits for, or what has ended it.
+    /// Why the request is waiting, or why it has ended.
     pub why: Verdict,
 }
 
-/// The lock of one group as this node sees it.
+/// The state of one group's reboot lock, as this node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LockDoc {
-    /// The group.
     pub group: String,
-    /// Free slots.
+    /// The number of free lock slots.
     pub available: u32,
-    /// All slots.
+    /// The total number of lock slots.
     pub max: u32,
-    /// Who holds one.
+    /// The nodes that hold a lock slot.
     pub holders: Vec<HolderDoc>,
-    /// Who waits, first in line first.
+    /// The nodes that are waiting for a lock slot, in queue order.
     pub queue: Vec<QueuedDoc>,
-    /// The group is stopped.
+    /// Set if the group is halted, so that no node gets a lock slot.
     pub halt: Option<Halt>,
-    /// Its other halts, which end no later than `halt`.
+    /// The group's other halts, which expire no later than `halt`.
     #[serde(default)]
     pub more_halts: Vec<Halt>,
-    /// The group settles after an unlock: nobody is admitted yet.
+    /// Whether the group is pausing after an unlock. No lock slot is granted meanwhile.
     pub settling: bool,
-    /// Why the lock cannot be seen now. What else is here is then the last good look, or nothing.
+    /// Why the lock store cannot be read. If set, the other fields show the last successful read,
+    /// or are empty.
     pub error: Option<LockError>,
-    /// When this was seen.
+    /// When the lock store was read.
     pub seen: Option<Timestamp>,
 }
 
-/// A holder, with what it says of itself.
+/// A node that holds a lock slot, with the status that it has published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HolderDoc {
-    /// Node id.
+    /// The holder's node id.
     pub node: String,
-    /// Host name.
+    /// The holder's host name.
     pub name: String,
-    /// By the holder's clock.
+    /// When the slot was taken, according to the holder's clock.
     pub since: Timestamp,
-    /// Why it wants to be down.
+    /// Why the holder needs to go out of service.
     pub reason: String,
-    /// Where in its cycle it is; empty when it has said nothing yet.
+    /// The holder's phase in the update cycle. Empty if it has not published one yet.
     pub phase: String,
-    /// The plan it applies, if any.
+    /// The plan that the holder is installing, if any.
     pub release: Option<String>,
-    /// It needs longer than it expected to.
+    /// Whether the holder has kept the slot for longer than it expected to.
     pub overdue: bool,
 }
 
-/// A waiter.
+/// A node that is waiting in the queue for a lock slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct QueuedDoc {
-    /// Node id.
+    /// The waiting node's id.
     pub node: String,
-    /// Host name.
+    /// The waiting node's host name.
     pub name: String,
-    /// Why it waits.
+    /// Why the node needs a lock slot.
     pub reason: String,
 }
 
-/// The lock store cannot be seen.
+/// A failure to read the lock store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LockError {
-    /// Why.
     pub text: String,
-    /// Since when.
+    /// When the lock store first became unreadable.
     pub since: Option<Timestamp>,
 }
 
-/// Answer of `Check` and `Stage`.
+/// The reply to `Check`: the result of checking for updates and staging them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SupplyDoc {
-    /// What is staged now.
+    /// The plan that is staged after the check.
     pub staged: Option<Plan>,
-    /// What has a newer version and is left as it is.
+    /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBack>,
-    /// What went wrong, if anything did.
+    /// Why the check or the staging failed, if it did.
     pub problem: Option<Verdict>,
-    /// A denied plan was offered, a reboot cannot be determined, …
+    /// Additional verdicts, for example that the offered plan is denied, or that the need for a
+    /// reboot is unknown.
     pub also: Vec<Verdict>,
-    /// More about what is staged; filled in by `rebootctl`.
+    /// Details of the staged plan. Filled in by `rebootctl`, not by the agent.
     #[serde(default)]
     pub details: Option<PlanDetails>,
 }
 
-/// What somebody says who takes this machine as it is.
+/// The argument of `Accept`, with which an administrator accepts a machine despite failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptRequest {
-    /// Only these; empty: all that is missing or failing.
+    /// The workloads or checks to accept. If empty, all missing or failing ones are accepted.
     #[serde(default)]
     pub names: Vec<String>,
-    /// Why; may be empty.
+    /// The administrator's explanation. May be empty.
     #[serde(default)]
     pub why: String,
-    /// The update that failed may be tried here again.
+    /// Whether the failed update may be tried again on this machine.
     #[serde(default)]
     pub allow: bool,
 }
 
-/// What has come of it; what `rebootctl accept --json` prints.
+/// The reply to `Accept`, which `rebootctl accept --json` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptedDoc {
-    /// What is not held against this machine any more: sentences, or the names that were given.
+    /// The failures that no longer count against this machine: as sentences, or as the names given
+    /// in the request.
     pub accepted: Vec<String>,
-    /// The names of what is missing still.
+    /// The names of the workloads and checks that are still failing, and were not accepted.
     pub missing: Vec<String>,
-    /// The groups that this machine had halted, and that go on.
+    /// The lock groups that this machine had halted, and that are now resumed.
     pub resumed: Vec<String>,
 }
 
 impl LockDoc {
-    /// All halts of the group.
+    /// Returns all halts of the group.
     pub fn halts(&self) -> impl Iterator<Item = &Halt> {
         self.halt.iter().chain(&self.more_halts)
     }
 
-    /// The document of a look at a group; `phase` tells a holder's phase by node id.
+    /// Builds the document from a snapshot of a lock group. `phase` maps a holder's node id to the
+    /// name of its phase.
     #[must_use]
     pub fn of(
         group: &str,
@@ -249,29 +250,33 @@ interface! {
     name: "org.lockkeeper1.Status", service: "org.lockkeeper1", path: "/org/lockkeeper1",
     error: fdo::Error, client: Status, methods: StatusMethods, object: StatusObject;
 
-    /// The state of this node and of its locks.
+    /// Returns the status of this node and of its lock groups.
     fn status() -> Json<StatusDoc>;
-    /// Why the agent acts or waits.
+    /// Returns why the agent is acting or waiting.
     fn explain() -> Json<Explanation>;
-    /// More about the plan that is staged.
+    /// Returns details of the staged plan.
     fn details() -> Json<Option<PlanDetails>>;
-    /// How far staging or installing has come. Cheap to ask.
+    /// Returns the progress of staging or installation. Cheap enough to poll.
     fn progress() -> Json<Option<Progress>>;
-    /// All nodes' records, by node id.
+    /// Returns the status record that each node has published, by node id.
     fn nodes() -> Json<BTreeMap<String, NodeRecord>>;
-    /// The nodes that are not heard, each with for how many seconds at least.
+    /// Returns the nodes that have stopped reporting, each with a lower bound on the seconds since
+    /// its last heartbeat.
     fn silent() -> Json<BTreeMap<String, u64>>;
-    /// All machines and groups.
+    /// Returns an overview of all machines and lock groups.
     fn fleet() -> Json<Fleet>;
-    /// This machine's metrics, in Prometheus's text format.
+    /// Returns this machine's metrics in the Prometheus text format.
     fn metrics() -> String;
-    /// Why messages do not arrive, whoever sends them: sentences.
+    /// Returns why notifications are not being delivered, regardless of which machine sends them.
+    /// One sentence per problem.
     fn message_problems() -> Json<Vec<String>>;
-    /// What happened to a group (empty: the first of this node's), the oldest first.
+    /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
+    /// node's first group.
     fn history(group: &str) -> Json<Vec<Entry>>;
 
     signals {
-        /// It has come further; at most once a second. `doing` is empty when the work has ended.
+        /// Reports the progress of staging or installation, at most once a second. `doing` is empty
+        /// when the operation has ended.
         fn progressed(doing: &str, percent: u8, step: &str);
     }
 }
@@ -280,37 +285,42 @@ interface! {
     name: "org.lockkeeper1.Control", service: "org.lockkeeper1", path: "/org/lockkeeper1",
     error: fdo::Error, client: Control, methods: ControlMethods, object: ControlObject;
 
-    /// What is new in a package of the staged plan (empty: in all of them).
+    /// Returns the new changelog entries of `package` in the staged plan, or of all its packages if
+    /// `package` is empty.
     fn changelogs(package: &str) -> Json<Vec<Changelog>>;
-    /// What becomes of everything that runs in a reboot.
+    /// Predicts what a reboot would do to each running workload.
     fn workloads() -> Json<Outlook>;
-    /// Checks, and stages what is found; answers when that is done.
+    /// Checks for updates and stages them. Returns when both are done.
     fn check() -> Json<SupplyDoc>;
-    /// Has what is staged installed now, and the machine rebooted only if that is needed.
+    /// Requests immediate installation of the staged plan, with a reboot only if one is needed.
     fn apply();
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
-    /// Requests that rollback. `plan`: the id in the preview; `now`: outside the windows too.
+    /// Requests the rollback of the last confirmed update. `plan` is the id from the preview; `now`
+    /// skips the wait for a maintenance window.
     fn roll_back(plan: &str, now: bool);
-    /// Asks for a reboot; `now`: outside the windows too.
+    /// Requests a reboot. `now` skips the wait for a maintenance window.
     fn reboot(now: bool);
-    /// Asks for the same without any update, to see what survives a reboot.
+    /// Requests a reboot without any update, to test whether all workloads come back.
     fn rehearse(now: bool);
-    /// Takes this machine as it is after an update or a reboot that failed.
+    /// Accepts this machine's current state after a failed update or reboot.
     fn accept(request: Json<AcceptRequest>) -> Json<AcceptedDoc>;
-    /// Asks for a slot and a drain, for a command that the caller runs. The turn belongs to this connection.
+    /// Requests a lock slot and a drain, so that the caller can run a command. The request is tied
+    /// to the caller's D-Bus connection.
     fn begin_turn(reason: &str);
-    /// How far the caller's turn has come. Cheap to ask.
+    /// Returns the progress of the caller's `BeginTurn` request. Cheap enough to poll.
     fn turn() -> Json<TurnDoc>;
-    /// Says that the caller's command has ended, or will not be started. Answers like `Turn`.
+    /// Reports that the caller's command has ended, or will not be started. Returns the same
+    /// document as `Turn`.
     fn end_turn() -> Json<TurnDoc>;
     /// Cancels a requested reboot or rollback.
     fn cancel();
-    /// Sends a test message on every way.
+    /// Sends a test notification to every configured destination.
     fn notify_test() -> Json<Vec<Tested>>;
-    /// Lets what failed here be tried again, and checks: a version, the first digits of a plan or an image,
-    /// or an image's name.
+    /// Allows an update that failed on this machine to be tried again, and checks for updates.
+    /// `name` is a version, a prefix of a plan's or an image's id, or an image name.
     fn allow(name: &str) -> Json<Lift>;
-    /// Makes a change in a group (empty: the first of this node's); answers with the lock before and after.
+    /// Applies an administrative change to a lock group, and returns the lock's state before and
+    /// after. An empty `group` selects this node's first group.
     fn admin(group: &str, change: Json<Change>) -> Json<(LockDoc, LockDoc)>;
 }

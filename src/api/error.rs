@@ -1,45 +1,47 @@
-//! The errors lockkeeper's D-Bus interfaces answer with: a stable name, and the whole story as text.
+//! The error replies of lockkeeper's D-Bus interfaces. Each has a stable name, and a message that
+//! includes all causes.
 
 use std::error::Error as StdError;
 
 use lockkeeper_core::error::chain;
 
-/// An error reply; its name is `org.lockkeeper1.Error.` and the variant.
+/// A D-Bus error reply. Its name is `org.lockkeeper1.Error.` followed by the variant's name.
 #[derive(Debug, zbus::DBusError)]
 #[zbus(prefix = "org.lockkeeper1.Error")]
 pub enum Error {
-    /// The bus itself.
+    /// An error from D-Bus itself.
     #[zbus(error)]
     ZBus(zbus::Error),
-    /// The caller may not do this.
+    /// The caller is not permitted to call this method.
     AccessDenied(String),
-    /// An argument is not what it should be; nothing was done.
+    /// An argument is invalid. Nothing was changed.
     InvalidArgument(String),
-    /// `Check` has not answered with this plan, or another one since: check again.
+    /// The plan is not the result of the latest `Check`. The caller should check again.
     UnknownPlan(String),
-    /// The plan's stage is not what it should be: stage again.
+    /// The plan's staged files are missing or invalid. The caller should stage the plan again.
     NotStaged(String),
-    /// The plan is being applied.
+    /// The plan is currently being installed.
     Busy(String),
-    /// It was tried and did not work.
+    /// The operation was attempted and failed.
     Failed(String),
 }
 
 impl Error {
-    /// [`Error::Failed`] with the error and all its causes.
+    /// Builds an [`Error::Failed`] from `error` and all its causes.
     #[must_use]
     pub fn failed(error: &(dyn StdError + 'static)) -> Self {
         Self::Failed(chain(error))
     }
 
-    /// [`Error::InvalidArgument`] with the error and all its causes.
+    /// Builds an [`Error::InvalidArgument`] from `error` and all its causes.
     #[must_use]
     pub fn invalid(error: &(dyn StdError + 'static)) -> Self {
         Self::InvalidArgument(chain(error))
     }
 }
 
-/// Name and text of an error reply; `None` when the error is not a reply (the bus is gone, say).
+/// Returns the name and message of a D-Bus error reply. Returns `None` for other errors, such as a
+/// lost bus connection.
 #[must_use]
 pub fn reply(error: &zbus::Error) -> Option<(String, String)> {
     use zbus::DBusError;
@@ -57,7 +59,8 @@ pub fn reply(error: &zbus::Error) -> Option<(String, String)> {
     }
 }
 
-/// Whether the called program lacks the method: it has been running since before an upgrade.
+/// Returns whether the called service lacks the method, which happens when it has been running
+/// since before an upgrade.
 #[must_use]
 pub fn is_unknown_method(error: &zbus::Error) -> bool {
     reply(error).is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")

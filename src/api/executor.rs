@@ -1,7 +1,7 @@
 //! The executor's D-Bus interface `org.lockkeeper1.Executor`: its documents and methods.
 //!
-//! Each document travels as one JSON text: the two programs come from one package, and a text shows
-//! up readable in `busctl monitor`.
+//! Each document is sent as one JSON string: the agent and the executor ship in the same package,
+//! and JSON is readable in `busctl monitor`.
 
 use lockkeeper_core::{
     channel::{followed, paced::Paced},
@@ -27,127 +27,125 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Json, JsonOrEmpty, error::Error, interface::interface, rollback::RollbackPreview};
 
-/// Answer of `Check`.
+/// The reply to the executor's `Check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckReport {
-    /// What to install; `None` when the node is up to date.
+    /// The update to install, or `None` if the node is up to date.
     pub plan: Option<Plan>,
-    /// What has a newer version and is left as it is.
+    /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBack>,
-    /// Is a reboot pending already (for whatever reason)?
+    /// Whether a reboot is already pending, for any reason.
     pub reboot: Evidence,
-    /// The rules that the packages were chosen by.
+    /// Identifies the package selection rules that produced the plan.
     pub choice: String,
-    /// What uses files that were replaced; `None` when that could not be seen.
+    /// The services that still use replaced files, or `None` if that could not be determined.
     #[serde(default)]
     pub stale: Option<Report>,
-    /// What the release channel has for this node, where one is followed.
+    /// The release channel's offer for this node, if the node follows a channel.
     #[serde(default)]
     pub release: Option<followed::Report>,
-    /// What people should know of, and nothing is decided by.
+    /// Informational verdicts for administrators. They affect no decision.
     #[serde(default)]
     pub notes: Vec<Verdict>,
 }
 
-/// Answer of `Describe`: what the staging of a plan has found out.
+/// The reply to `Describe`: the details that were gathered while a plan was staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanDetails {
-    /// Which plan.
     pub id: PlanId,
-    /// The release of a channel that it is of.
+    /// The channel release that the plan installs, if any.
     #[serde(default)]
     pub release: Option<Version>,
-    /// The slot that its system lies in.
+    /// The image slot that holds the plan's system image, if it has one.
     #[serde(default)]
     pub slot: Option<Name>,
-    /// Each of its packages, in its order.
+    /// The details of each package, in the plan's order.
     pub packages: Vec<PackageDetails>,
-    /// Those cannot roll back: package, version and why.
-    pub without_way_back: Vec<String>,
-    /// Packages of kernels that nobody needs, which are removed once it is confirmed.
+    /// The packages that cannot be rolled back, each with its version and the reason.
+    #[serde(rename = "without_way_back")] pub without_way_back: Vec<String>,
+    /// Obsolete kernel packages, which are removed once the update is confirmed.
     #[serde(default)]
     pub old_kernels: Vec<String>,
 }
 
-/// What is known of a package of a staged plan.
+/// The details of one package in a staged plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageDetails {
     /// Binary package name, without architecture.
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// Why it is in the plan ([`Why::word`](lockkeeper_core::packages::plan::Why::word)).
+    /// Why the package is in the plan ([`Why::word`](lockkeeper_core::packages::plan::Why::word)).
     pub why: String,
-    /// What in the plan needs or recommends it, if it was not installed.
+    /// For a newly installed package, the packages in the plan that depend on it or recommend it.
     pub needed_by: Vec<String>,
-    /// What it replaces is in use until a reboot.
+    /// Whether the old version stays in use until the machine reboots.
     pub asks_for_reboot: bool,
-    /// How it would be rolled back; `None` when that is not known (any more).
-    pub way_back: Option<Back>,
+    /// How the package would be rolled back, or `None` if that is not, or no longer, known.
+    #[serde(rename = "way_back")] pub way_back: Option<Back>,
 }
 
 /// How a package would be rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "by")]
 pub enum Back {
-    /// It is removed: it was not there.
+    /// The rollback removes the package, because it was not installed before.
     Remove,
-    /// The archive's own package.
+    /// The rollback installs the previous version as downloaded from the archive.
     Archive,
-    /// A package made of what was installed.
+    /// The rollback installs a package that was rebuilt from the previously installed files.
     Repacked,
-    /// There is no way.
+    /// The package cannot be rolled back.
     Missing {
-        /// Why not.
         why: String,
     },
 }
 
-/// An answer of `Changelogs`.
+/// One package's entry in the reply to `Changelogs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changelog {
     /// Binary package name, without architecture.
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// The most urgent of its entries (`low` to `critical`).
+    /// The highest urgency among the new changelog entries (`low` to `critical`).
     pub urgency: Option<String>,
-    /// What is new since the version installed; `None` when nobody has it.
+    /// The changelog entries since the installed version, or `None` if no changelog is available.
     pub text: Option<String>,
 }
 
-/// Answer of `Apply`.
+/// The reply to `Apply` and `Finish`: how an installation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum ApplyReport {
     /// Every package of the plan is installed and configured.
     Applied,
-    /// Nothing was changed: the stage is gone or damaged, another package manager is at work, …
+    /// Nothing was changed, for example because the staged files are missing or damaged, or another
+    /// package manager is running.
     Refused {
-        /// Why.
         reason: String,
     },
-    /// The system was, or may have been, changed, and the plan is not fully installed.
+    /// The plan is not fully installed, and the system may have been changed.
     Failed {
-        /// What apt, dpkg or the transaction runner said, short.
+        /// A short error message from apt, dpkg or the transaction runner.
         reason: String,
-        /// Packages have failed by themselves, and are left out from now on: the machine is not to blame,
-        /// nor are all others.
+        /// The failure is confined to specific packages, which future plans leave out. Neither the
+        /// machine nor the other packages are at fault.
         #[serde(default)]
-        alone: bool,
+        #[serde(rename = "alone")] alone: bool,
     },
 }
 
-/// Answer of `Undo`. Version 0.1 sends and reads only the [`UndoReport`].
+/// The reply to `Undo` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoAnswer {
-    /// How the rollback ended.
     #[serde(flatten)]
     pub report: UndoReport,
-    /// Files, users and packages that the rollback left in place, and bookkeeping errors: a sentence each.
+    /// Files, users and packages that the rollback left in place, and bookkeeping errors. One
+    /// sentence each.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The rollback's log, as a shell pattern.
+    /// A shell glob that matches the rollback's log files.
     #[serde(default)]
     pub log: Option<String>,
 }
@@ -162,75 +160,75 @@ impl From<UndoReport> for UndoAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum UndoReport {
-    /// The node has exactly the packages it had before.
+    /// The rollback succeeded: the node has exactly the packages it had before the update.
     Undone,
-    /// Nothing was changed: there is no rollback, another package manager is at work, …
+    /// Nothing was changed, for example because no rollback was prepared, or another package
+    /// manager is running.
     Impossible {
-        /// Why.
         reason: String,
     },
-    /// The system was, or may have been, changed, and is not as it was before.
+    /// The rollback did not restore the previous state, and may have changed the system.
     Failed {
-        /// What is not.
+        /// How the system differs from its state before the update.
         reason: String,
     },
 }
 
-/// Answer of `Reboot`.
+/// The reply to `Reboot` and `ApplyAtBoot`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum RebootReport {
-    /// logind took the request: the reboot happens now or a little later.
+    /// logind accepted the request. The reboot happens immediately or shortly after.
     Accepted,
-    /// The boot id given is not the running one: that reboot has happened already.
+    /// The given boot id is not the current one, so the requested reboot has already happened.
     AlreadyHappened,
-    /// What the next boot was to install cannot be installed; no reboot is under way.
+    /// The plan cannot be installed during the next boot, so no reboot was started.
     NotReady {
-        /// Why.
         reason: String,
     },
-    /// logind or an inhibitor said no: no reboot is under way.
+    /// logind or a shutdown inhibitor refused the reboot, so none was started.
     Refused {
-        /// By whom and why.
+        /// The program that refused the reboot, and its reason.
         reason: String,
     },
 }
 
-/// Answer of `Lacks`: what of an image must be fetched.
+/// The reply to `Lacks`: the parts of a system image that still have to be downloaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Lacks {
-    /// It is in a slot already.
+    /// The complete image is already in an image slot.
     Nothing,
-    /// The numbers of its pieces, in runs without their ends.
-    Pieces(Vec<(u32, u32)>),
+    /// The indices of the missing chunks, as half-open ranges.
+    #[serde(rename = "pieces")] Pieces(Vec<(u32, u32)>),
 }
 
-/// The cycle, as hooks are told of it: argument of `RunHooks`. Words for people, but for the plan.
+/// The description of the current cycle that `RunHooks` passes to hooks. Its texts are only
+/// informational; `plan` is the exception.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cycle {
-    /// [`Phase::word`](lockkeeper_core::cycle::state::Phase::word)
+    /// The name of the current phase ([`Phase::name`](lockkeeper_core::cycle::state::Phase::name)).
     pub phase: String,
-    /// The plan it is about, if it is about one.
+    /// The plan that the cycle installs or rolls back, if any.
     pub plan: Option<PlanId>,
-    /// Why.
+    /// A human-readable reason for the cycle.
     pub reason: String,
-    /// The plan is rolled back on an administrator's request.
+    /// Whether the cycle rolls back the plan at an administrator's request.
     #[serde(default)]
     pub rollback: bool,
-    /// It is to reboot, whatever comes of the plan.
+    /// Whether the cycle will reboot even if the plan does not require it.
     pub reboots: bool,
-    /// What failed, if something did.
+    /// The step at which the cycle failed, if it did.
     pub cause: Option<Cause>,
-    /// That in words.
+    /// A human-readable description of the failure, if the cycle failed.
     pub failing: Option<String>,
 }
 
 impl Cycle {
-    /// Longest text of a field.
+    /// The maximum length of each text field, in characters.
     const LONGEST: usize = 4096;
 
-    /// The same with its texts cut to a length that nobody minds.
+    /// Truncates each text field to `MAX_FIELD_CHARS` characters.
     #[must_use]
     pub fn bounded(self) -> Self {
         let cut = |text: String| text.chars().take(Self::LONGEST).collect();
@@ -242,22 +240,23 @@ impl Cycle {
         }
     }
 
-    /// Whether what ran before has just been started again.
+    /// Returns whether the cycle is in the `restoring` phase, in which the workloads have just been
+    /// restarted.
     #[must_use]
     pub fn restores(&self) -> bool {
         self.phase == "restoring"
     }
 }
 
-/// Answer of `RunHooks`.
+/// The reply to `RunHooks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum HooksReport {
-    /// All have run, or have run before, and none that has a say has failed.
+    /// All hooks have run, now or earlier, and only advisory ones have failed, if any.
     Done,
-    /// One said no, could not be run, or took too long.
+    /// A hook failed, could not be run, or timed out.
     Refused {
-        /// Which, and what it said.
+        /// The name of the hook that failed, and its error output.
         reason: String,
     },
 }
@@ -266,91 +265,106 @@ interface! {
     name: "org.lockkeeper1.Executor", service: "org.lockkeeper1.Executor", path: "/org/lockkeeper1/Executor",
     error: Error, client: Executor, methods: ExecutorMethods, object: ExecutorObject;
 
-    /// Refreshes private package lists and says what to install. `verified`: what the canary group allows, if one
-    /// is followed. `paced`: what a server lets this node have next, if one is asked.
+    /// Refreshes the executor's private package lists, and returns the update to install.
+    /// `verified` lists the versions that the canary group allows, if the node follows one. `paced`
+    /// is the release that an update server offers next, if one is configured.
     fn check(verified: JsonOrEmpty<Ripe>, paced: JsonOrEmpty<Paced>) -> Json<CheckReport>;
-    /// What is remembered of releases.
+    /// Returns the executor's stored state about channel releases.
     fn releases() -> Json<followed::Memory>;
-    /// What failed here and is not tried again.
+    /// Returns the updates that failed on this machine and are not retried.
     fn denied() -> Json<Denials>;
-    /// Lets it be tried again. The plans in `lift` are the agent's.
+    /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids
+    /// in `lift`.
     fn allow(lift: Json<Lift>);
-    /// Does not hold it against the node any more that these are missing or failing: names as `Verify` has
-    /// them.
+    /// Stops counting the named workloads and checks as failures of this node. The names are those
+    /// that `Verify` reports.
     fn excuse(names: Vec<&str>);
-    /// What the staging of a plan has found out.
+    /// Returns the details that were gathered while `plan` was staged.
     fn describe(plan: &str) -> Json<PlanDetails>;
-    /// What is new in a package of a plan (empty: in all of them).
+    /// Returns the new changelog entries of `package` in a plan, or of all its packages if
+    /// `package` is empty.
     fn changelogs(plan: &str, package: &str) -> Json<Vec<Changelog>>;
-    /// Downloads, verifies and publishes the stage of a plan that `Check` has answered. Idempotent.
+    /// Downloads and verifies a plan that `Check` has returned, and marks it as staged. Idempotent.
     fn stage(plan: &str);
-    /// What must be fetched for a plan that is an image. What the slots have of it is copied, which takes a while.
+    /// Returns the chunks of an image plan that must be downloaded. Chunks that already exist in an
+    /// image slot are copied first, which takes a while.
     fn lacks(plan: &str) -> Json<Lacks>;
-    /// Takes in the pieces of an image through a pipe, in the format of `lockkeeper_pieces::wire`, and publishes
-    /// its slot.
+    /// Receives an image's chunks through a pipe, in the format of `lockkeeper_pieces::wire`, and
+    /// makes its image slot available.
     fn take_image(plan: &str, pieces: zbus::OwnedFd);
-    /// Pulls the images that running containers name, as far as the configuration says so. What the names stand
-    /// for does not change.
+    /// Pulls newer images for the running containers, as far as the configuration allows. Local
+    /// tags keep pointing to the same images.
     fn pull_images() -> Json<pull::Report>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `Lacks`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();
-    /// How far work on a plan has come.
+    /// Returns the progress of staging, installing or rolling back a plan.
     fn progress(plan: &str) -> Json<Option<Progress>>;
-    /// The maintainer script that an installation, a rollback or a repair runs now.
+    /// Returns the maintainer script that an installation, a rollback or a repair is currently
+    /// running.
     fn running_script() -> Json<Option<Script>>;
-    /// What the rules in force, or its release, have against beginning a plan, or else (`plan` is empty) what
-    /// slots have against a reboot: a sentence.
+    /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
+    /// `plan` is empty, returns why the state of the image slots forbids a reboot.
     fn against(plan: &str) -> Json<Option<String>>;
-    /// Who installs packages now, and what was left half done.
+    /// Reports any running package manager, and any half-installed packages.
     fn unfinished() -> Json<Unfinished>;
-    /// Finishes what dpkg was cut off in, as far as it goes, in a transient unit, and waits for it.
+    /// Completes an interrupted dpkg run as far as possible, in a transient unit, and waits for the
+    /// result.
     fn repair();
-    /// Installs exactly a staged plan in a transient unit and waits for it; attaches to it when it
-    /// runs already; answers again when it has ended.
+    /// Installs exactly the staged plan in a transient unit, and waits for the result. A repeated
+    /// call attaches to the running installation, or returns the result of the finished one.
     fn apply(plan: &str) -> Json<ApplyReport>;
-    /// As `Reboot`, into a boot that installs exactly a staged plan and then reboots.
+    /// Like `Reboot`, but the next boot installs the staged plan offline and then reboots again.
     fn apply_at_boot(plan: &str, boot_id: &str) -> Json<RebootReport>;
-    /// What has come of a plan that a boot was to install; what was cut off there is finished as by `Apply`.
+    /// Returns the result of an installation during boot. An interrupted installation is first
+    /// completed, as by `Apply`.
     fn finish(plan: &str) -> Json<ApplyReport>;
-    /// Goes back from a plan to exactly what was installed before, in a transient unit, as `Apply` does.
+    /// Rolls back a plan to exactly the packages that were installed before it. Runs in a transient
+    /// unit, like `Apply`.
     fn undo(plan: &str) -> Json<UndoAnswer>;
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
-    /// As `Undo`, for the last confirmed update. Its versions are denied.
+    /// Like `Undo`, but for the last confirmed update. Also denies the package versions of that
+    /// update.
     fn roll_back(plan: &str) -> Json<UndoAnswer>;
-    /// Is a reboot needed?
+    /// Returns whether the machine needs a reboot, and why.
     fn reboot_evidence() -> Json<Evidence>;
-    /// Tells whoever is logged in that the machine is about to be disturbed, in so many seconds.
+    /// Warns logged-in users that maintenance starts in `secs` seconds.
     fn announce(secs: u64);
-    /// What becomes of everything that runs in a reboot.
+    /// Predicts what a reboot would do to each running workload.
     fn workloads() -> Json<Outlook>;
-    /// Writes down durably what is running; replaces the last record.
+    /// Saves the list of running workloads to disk, replacing the previous workload record.
     fn record();
-    /// Runs the hooks of a [`Point`](lockkeeper_core::cycle::hook::Point), as far as they are due, each within
-    /// its limit.
+    /// Runs the hooks that are due at a [`HookPoint`](lockkeeper_core::cycle::hook::HookPoint),
+    /// each with its own timeout.
     fn run_hooks(point: &str, cycle: Json<Cycle>) -> Json<HooksReport>;
-    /// Whether the admin's programs in `gone.d` know that a machine that is not heard is gone for good: a sentence.
+    /// Asks the administrator's programs in `gone.d` whether a machine that has stopped reporting
+    /// is permanently gone. Returns an explanation if it is.
     fn gone(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
-    /// After an update without a reboot: restarts the services that use files which `plan` has
-    /// replaced, and waits for each, the agent last. Answers with what is left.
+    /// Restarts the services that use files replaced by `plan`, after an update without a reboot.
+    /// Waits for each restart, and restarts the agent last. Returns the services that are still
+    /// stale.
     fn restart_stale(plan: &str) -> Json<Report>;
-    /// Starts what the record has and what does not run, waiting for each; answers with the names
-    /// it started. `grace_secs`: how long to let systemd and the engines do it.
+    /// Starts the recorded workloads that are not running, waits for each, and returns their names.
+    /// First gives systemd and the container engines `grace_secs` seconds to start them.
     fn restore(grace_secs: u64) -> Json<Vec<String>>;
-    /// Starts once more what was down at the last `Verify`, each after a pause that grows; answers with the
-    /// names it started.
+    /// Tries again to start the workloads that were down at the last `Verify`, each with a growing
+    /// back-off. Returns the names of those it started.
     fn restore_again() -> Json<Vec<String>>;
-    /// Compares the node with the record (and `plan`, when not empty, with the installed versions;
-    /// `or_undone`: it is well, too, when all its packages are what they were before).
+    /// Checks the node's health against the workload record and, unless `plan` is empty, its
+    /// installed versions against the plan. With `or_undone`, a complete rollback to the previous
+    /// versions also passes.
     fn verify(plan: &str, or_undone: bool) -> Json<HealthReport>;
-    /// What systemd and the container engines still wait for, which an undo or a reboot would interrupt.
+    /// Returns the workloads that systemd and the container engines are still starting, which a
+    /// rollback or a reboot would interrupt.
     fn awaited() -> Json<Vec<Awaited>>;
-    /// What is at work and would be cut off if the node were disturbed now, jobs and deployments too: sentences.
+    /// Returns the running work, including jobs and deployments, that taking the node down now
+    /// would interrupt. One sentence each.
     fn at_work() -> Json<Vec<String>>;
-    /// The node is good on `plan` (may be empty): forget the stage and the record.
+    /// Confirms that the node is healthy with `plan` (which may be empty), and deletes the staged
+    /// files and the workload record.
     fn confirm(plan: &str);
-    /// Reboots through logind, if `boot_id` is still the running boot. `by_hand`: somebody asks for it, so it is
-    /// a full one whatever is allowed.
+    /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an
+    /// administrator's request, which always gets a full reboot, even if faster kinds are allowed.
     fn reboot(boot_id: &str, by_hand: bool) -> Json<RebootReport>;
 }

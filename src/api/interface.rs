@@ -1,17 +1,18 @@
-//! Declares a D-Bus interface once, for both of its ends.
+//! A macro that declares a D-Bus interface once, and generates both its client and its server side.
 
 use zbus::{Connection, message::Header};
 
-/// The entrance of a service: every method call passes through [`Gate::admit`].
+/// The access control of a D-Bus service: every method call passes through [`Gate::admit`].
 ///
-/// The methods are implemented on [`Gate::Call`], so none of them can run for a caller who was not admitted.
+/// The methods are implemented on [`Gate::Call`], so none of them can run for a caller who was not
+/// admitted.
 pub trait Gate: Send + Sync + 'static {
-    /// An admitted call. It is dropped when the method has ended.
+    /// An authorised method call. It is dropped when the method returns.
     type Call: Send + Sync;
-    /// The error reply.
+    /// The D-Bus error that is returned to a rejected caller.
     type Error;
 
-    /// Checks the rights of the caller who sent `header`.
+    /// Checks the permissions of the caller that sent `header`.
     fn admit(
         &self,
         bus: &Connection,
@@ -19,11 +20,12 @@ pub trait Gate: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Call, Self::Error>> + Send;
 }
 
-/// Generates three items from one list of methods, so that the compiler refuses a mismatch between the two ends:
+/// Generates three items from one list of D-Bus methods, so that a mismatch between client and
+/// server is a compile error:
 ///
-/// - `client: Name` gives `NameProxy`, for callers;
-/// - `methods` is the trait that the service implements;
-/// - `object` wraps the service's [`Gate`] for the object server.
+/// - `client: Name` generates `NameProxy`, for callers;
+/// - `methods` names the trait that the service implements;
+/// - `object` names the wrapper that exposes the service's [`Gate`] on the object server.
 macro_rules! interface {
     (
         name: $name:tt, service: $service:tt, path: $path:tt, error: $error:ty,

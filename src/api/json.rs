@@ -1,4 +1,4 @@
-//! JSON documents in D-Bus strings.
+//! Typed wrappers for JSON documents that are sent as D-Bus strings.
 
 use std::marker::PhantomData;
 
@@ -7,8 +7,9 @@ use zbus::wire::{Signature, Type};
 
 /// A `T` as JSON text, with the D-Bus signature `s`.
 ///
-/// The receiver parses it in a separate step. So it can tell a failed call from a document of another version, and
-/// can forward a document unchanged, with the fields that it does not know.
+/// The receiver parses the JSON in a separate step. That lets it distinguish a failed call from a
+/// document of another version, and forward a document unchanged, including fields that it does not
+/// know.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct Json<T> {
@@ -35,11 +36,13 @@ impl<T> Json<T> {
     where
         T: DeserializeOwned,
     {
-        // As state files are read, so that a type that is in both has one deserializer in the program.
+        // Use `from_slice`, as for state files, so that the binary contains only one deserializer
+        // for a type that occurs in both.
         serde_json::from_slice(self.text.as_bytes())
     }
 
-    /// The same text: an `Option` that has a value is serialized as that value.
+    /// Converts to `Json<Option<T>>` without changing the text, since `Some(value)` is serialized
+    /// as `value`.
     #[must_use]
     pub fn into_some(self) -> Json<Option<T>> {
         Json::from_text(self.text)
@@ -50,7 +53,8 @@ impl<T> Type for Json<T> {
     const SIGNATURE: &'static Signature = String::SIGNATURE;
 }
 
-/// An optional argument: a [`Json`], or the empty string. In contrast, a `Json<Option<T>>` is `null` without a value.
+/// An optional D-Bus argument: a [`Json`] document, or the empty string if absent. In contrast, an
+/// absent `Json<Option<T>>` is sent as `null`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct JsonOrEmpty<T>(Json<T>);

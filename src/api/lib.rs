@@ -1,27 +1,28 @@
-//! D-Bus names, interfaces and wire documents (not the core's types).
+//! The D-Bus names, interfaces and JSON documents of the agent and the executor, shared by the
+//! services and their clients.
 
 pub use self::{
     interface::Gate,
     json::{Json, JsonOrEmpty},
 };
 
-/// Well-known name of the agent.
+/// The agent's well-known D-Bus name.
 pub const AGENT_NAME: &str = "org.lockkeeper1";
-/// Object path of the agent.
+/// The agent's D-Bus object path.
 pub const AGENT_PATH: &str = "/org/lockkeeper1";
-/// Well-known name of the executor.
+/// The executor's well-known D-Bus name.
 pub const EXECUTOR_NAME: &str = "org.lockkeeper1.Executor";
-/// Object path of the executor.
+/// The executor's D-Bus object path.
 pub const EXECUTOR_PATH: &str = "/org/lockkeeper1/Executor";
 /// The exit status of `rebootctl probe` if the service gave a wrong response, or none.
 pub const PROBE_FAILED: u8 = 1;
 /// The exit status of `rebootctl probe` if no request was sent.
 pub const PROBE_NOT_RUN: u8 = 3;
 
-#[allow(unused_parens, reason = "`interface!` writes a reply as `(T)`, so that none is `()`")]
+#[allow(unused_parens, reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`")]
 pub mod agent;
 pub mod error;
-#[allow(unused_parens, reason = "`interface!` writes a reply as `(T)`, so that none is `()`")]
+#[allow(unused_parens, reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`")]
 pub mod executor;
 mod interface;
 mod json;

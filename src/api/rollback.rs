@@ -1,4 +1,4 @@
-//! The document of `PreviewRollback`, which `rebootctl rollback --json` prints.
+//! The reply to the D-Bus method `PreviewRollback`, which `rebootctl rollback --json` prints.
 
 use jiff::Timestamp;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
@@ -7,19 +7,20 @@ use serde::{Deserialize, Serialize};
 /// The changes that the rollback of the last confirmed update would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackPreview {
-    /// The update; `None` if none is kept.
+    /// The update to roll back, or `None` if no update is kept for rollback.
     pub plan: Option<PlanId>,
-    /// When it was confirmed.
+    /// When the update was confirmed.
     pub confirmed: Option<Timestamp>,
-    /// When its saved packages expire.
+    /// When the packages that were saved for the rollback expire.
     pub until: Option<Timestamp>,
     /// The packages that would be downgraded, removed or installed again.
     pub packages: Vec<Change>,
-    /// The update's new packages that stay, because the running kernel needs them.
+    /// Packages that the update added and the rollback keeps, because the running kernel needs
+    /// them.
     pub staying: Vec<String>,
-    /// The packages that make a reboot likely.
+    /// The packages whose rollback will probably require a reboot.
     pub reboot_expected: Vec<String>,
-    /// Paths that were changed after the installation. They stay as they are.
+    /// Paths that were modified after the update. The rollback leaves them unchanged.
     pub changed_since: Vec<String>,
     /// Why the rollback is impossible; `None` if it is possible.
     pub refused: Option<String>,
@@ -28,18 +29,18 @@ pub struct RollbackPreview {
 /// One package's versions before and after a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// The version that the update has installed; `None` if it has removed the package.
+    /// The version that the update installed, or `None` if the update removed the package.
     pub from: Option<String>,
     /// The version from before the update; `None` if the package is new.
     pub to: Option<String>,
 }
 
 impl Change {
-    /// The changes that reverse `plan`.
+    /// Returns the package changes that would roll back `plan`.
     #[must_use]
     pub fn reversing(plan: &Plan) -> Vec<Self> {
         let installed =
