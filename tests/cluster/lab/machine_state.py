@@ -26,7 +26,7 @@ from pathlib import Path
 
 from .node import Node
 
-# Both lists are tables in docs/packages.md; the scenario `lab_checks_itself` compares them.
+# Both lists are tables in tests/cluster/README.md; the scenario `lab_checks_itself` compares them.
 EXCLUDED = [
     "/var/*",
     "/tmp/*",

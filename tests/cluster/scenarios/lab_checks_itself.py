@@ -85,7 +85,7 @@ def changes_are_seen(node: Node) -> None:
     assert len(found) == len(CHANGES), machine_state.report(found)
     before.assert_restored(*CHANGES.values())
 
-    section = (REPOSITORY / "docs/packages.md").read_text().split("### What is compared")[1].split("\n#")[0]
+    section = (REPOSITORY / "tests/cluster/README.md").read_text().split("### What is compared")[1].split("\n#")[0]
     documented = re.findall("`(.*?)`", "".join(re.findall(r"^\|(.*?)\|", section, re.MULTILINE)))
     assert documented == machine_state.EXCLUDED + machine_state.DATABASES, documented
 

@@ -76,13 +76,16 @@ def channels(node: Node) -> None:
     # The node's own web server serves /srv.
     own = {f"https://{host}.example.com": "http://127.0.0.1:8080/www" for host in ("www", "mirror")}
     page = Page(node, "docs/channels.md", own | {"mkdir fleet": "cd /srv; mkdir fleet", "0123…cdef": "0123cdef" * 8})
-    page.follow("The first release, in ten minutes", "Several people, and copies of the folder", "Mirrors")
+    publishing = Page(node, "docs/publishing.md", own)
+    page.follow("The first release, in ten minutes")
+    publishing.follow("Several publishers", "Mirrors")
     assert node.read("/srv/mirror/metadata/timestamp.json")
     node.script("cp /srv/fleet/public/metadata/1.root.json /etc/lockkeeper/channel.root.json")
     page.follow("Nodes")
     node.rebootctl("check")
     assert "2026.9.0" in node.rebootctl("explain").stdout
-    page.follow("Where packages come from", "Images of containers", "Keys, and how long signatures last")
+    page.follow("Where packages come from", "Images of containers")
+    publishing.follow("Keys and signatures")
     assert list(node.path("/srv/www/channel").rglob("*release-2026.9.3.json")), "the timer's service publishes"
 
 
