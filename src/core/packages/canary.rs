@@ -1,9 +1,11 @@
-//! Follow the canary: take only what another group of nodes has tried, some time ago.
+//! Canary rollouts: a follower installs only package versions that a canary group has already
+//! verified.
 //!
-//! A node of the canary group publishes what it has installed once it has proved itself healthy with
-//! it ([`Verified`]). A follower may install a version of a package when some canary has verified it,
-//! has not rolled it back, and the soak time has passed. That time is the follower's own since it first
-//! saw the version there ([`Soaking`]), so no clocks are compared.
+//! A canary publishes its installed versions once it has passed its health checks with them
+//! ([`CanaryRecord`]). A follower may install a version if any canary has verified it, that canary
+//! has not rolled it back, and the soak time has passed. The follower measures the soak time on its
+//! own clock, from when it first saw the version ([`SoakTracker`]), so clocks of different machines
+//! are never compared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,29 +17,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::cycle::verdict::{Verdict, Word};
 
-/// Format of [`Verified`] and [`Soaking`].
+/// Schema version of [`CanaryRecord`] and [`SoakTracker`].
 pub const SCHEMA: u32 = 1;
 
-/// The most versions in [`Verified::superseded`]: about 60 kB in etcd, and months of a distribution's updates.
+/// Maximum length of [`CanaryRecord::superseded`]. This is about 60 kB in etcd and covers months of
+/// a distribution's updates.
 const MAX_SUPERSEDED: usize = 1000;
 
-/// What one canary has installed and is healthy with.
+/// The package versions that one canary has installed and passed its health checks with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
-    /// [`SCHEMA`].
     pub schema: u32,
     /// Host name of the canary.
     pub name: String,
-    /// Version by `name:arch`.
+    /// Installed version of each package, keyed by `name:arch`.
     pub packages: BTreeMap<String, String>,
-    /// `name:arch` and version that the canary was healthy with until an upgrade replaced it, oldest first.
-    /// Older agents neither write nor read this field.
+    /// Verified versions that an upgrade has since replaced, as `name:arch` and version, oldest
+    /// first. Older agents neither write nor read this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<(String, String)>,
 }
 
 impl Verified {
-    /// The record of a canary that has verified nothing.
+    /// Creates an empty record for the canary with the host name `name`.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let (packages, superseded) = Default::default();
@@ -76,92 +78,90 @@ impl Verified {
         self.packages = installed;
     }
 
-    /// Every `name:arch` and version that followers may install after the soak time.
+    /// Returns every `name:arch` and version that followers may install after the soak time.
     fn versions(&self) -> impl Iterator<Item = (&String, &String)> {
         let superseded = self.superseded.iter().map(|(package, version)| (package, version));
         self.packages.iter().chain(superseded)
     }
 }
 
-/// The versions that may be installed, by `name:arch`.
+/// The package versions that a follower may install, keyed by `name:arch`.
 pub type Allowed = BTreeMap<String, BTreeSet<String>>;
 
-/// Since when a follower has seen each version at some canary. Durable.
+/// Tracks when a follower first saw each package version on a canary. Stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Soaking {
-    /// [`SCHEMA`].
     pub schema: u32,
-    /// The canary group this is of.
+    /// Name of the canary group that this node follows.
     pub group: String,
-    /// `name:arch` → version → when it was seen first, by this node's clock.
+    /// When each version was first seen, by this node's clock. Keyed by `name:arch`, then by
+    /// version.
     pub since: BTreeMap<String, BTreeMap<String, Timestamp>>,
-    /// Since when no check has found a canary alive.
+    /// Time since which no update check has found a live canary. `None` if the last check found
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<Timestamp>,
 }
 
-/// What a look at the canary group allows.
+/// The versions that a canary group has verified, split by whether their soak time has passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ripe {
-    /// Versions that have soaked for long enough.
+    /// Versions whose soak time has passed.
     pub allowed: Allowed,
-    /// Versions that have not: when they will have.
-    pub later: BTreeMap<String, BTreeMap<String, Timestamp>>,
-    /// Why the canary group is halted, if it is: then nothing is allowed.
+    /// The end of the soak time for each version that is still soaking. Keyed by `name:arch`, then
+    /// by version.
+    #[serde(rename = "later")] pub later: BTreeMap<String, BTreeMap<String, Timestamp>>,
+    /// The reason for the canary group's halt, if it is halted. No version is allowed during a
+    /// halt.
     pub halted: Option<String>,
 }
 
 /// Why a follower may not install a version yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotVerified<'a> {
-    /// Nothing is allowed during a halt.
+    /// The canary group is halted, which blocks all versions.
     #[error("{group} is halted: {reason}")]
     Halted {
-        /// The canary group.
         group: &'a str,
-        /// The reason of its halt.
         reason: &'a str,
     },
     /// The soak time has not passed.
     #[error("{group} has verified {version}; it may be installed at {until}")]
     Soaking {
-        /// The canary group.
         group: &'a str,
-        /// The package's version.
         version: &'a str,
-        /// The end of the soak time.
         until: Timestamp,
     },
-    /// No canary lists the version.
+    /// No canary has verified the version.
     #[error("no node of {group} has verified {version}")]
     Unknown {
-        /// The canary group.
         group: &'a str,
-        /// The package's version.
         version: &'a str,
     },
 }
 
 impl Soaking {
-    /// Nothing was seen yet.
+    /// Creates a tracker for `group` that has seen no versions yet.
     #[must_use]
     pub fn new(group: &str) -> Self {
         Self { schema: SCHEMA, group: group.to_owned(), since: BTreeMap::new(), silent_since: None }
     }
 
-    /// Notes whether any canary is `alive`. If none is, nothing new will be verified, and the verdict says so.
+    /// Records whether any canary is `alive`. If none is, returns a verdict which warns that no new
+    /// versions will be verified.
     pub fn hear(&mut self, alive: bool, now: Timestamp) -> Option<Verdict> {
         self.silent_since = (!alive).then(|| self.silent_since.unwrap_or(now).min(now));
         let text = format!(
-            "this machine follows group {}, where no canary is heard, so it gets no new updates: start a \
-             machine with canary.publish = true in that group, or correct canary.follow",
+            "this machine follows group {}, where no canary is reporting, so it gets no new updates: start a \
+                machine with canary.publish = true in that group, or correct canary.follow",
             self.group
         );
         Some(Verdict::new(Word::CanarySilent, text).since(self.silent_since?))
     }
 
-    /// Takes a look at `verified`: what is new begins to soak, and what no canary lists any more is
-    /// forgotten. A time that lies in the future (the clock was set back) becomes `now`.
+    /// Updates the tracker from the canaries' records: new versions begin to soak, and versions
+    /// that no canary lists any more are dropped. A first-seen time in the future (the clock was
+    /// set back) is reset to `now`.
     pub fn look<'a>(&mut self, verified: impl IntoIterator<Item = &'a Verified>, now: Timestamp) {
         let mut seen: BTreeMap<String, BTreeMap<String, Timestamp>> = BTreeMap::new();
         for (package, version) in verified.into_iter().flat_map(Verified::versions) {
@@ -172,13 +172,14 @@ impl Soaking {
         self.since = seen;
     }
 
-    /// What may be installed `now`, when versions soak for `soak`.
+    /// Splits the tracked versions into those that have soaked for `soak` by `now` and those that
+    /// have not.
     #[must_use]
     pub fn ripe(&self, soak: Duration, now: Timestamp) -> Ripe {
         let mut ripe = Ripe::default();
         for (package, versions) in &self.since {
             for (version, since) in versions {
-                // A sum that no calendar has never comes.
+                // If the end of the soak time overflows, the version soaks forever.
                 let at = since.checked_add(soak).unwrap_or(Timestamp::MAX);
                 if at <= now {
                     ripe.allowed.entry(package.clone()).or_default().insert(version.clone());
@@ -192,13 +193,13 @@ impl Soaking {
 }
 
 impl Ripe {
-    /// Nothing, while the canary group is halted.
+    /// Returns the value for a halted canary group, which allows no versions.
     #[must_use]
     pub fn halted(why: String) -> Self {
         Self { halted: Some(why), ..Self::default() }
     }
 
-    /// What will be allowed when every soaking version is ripe.
+    /// Treats every version that is still soaking as allowed.
     #[must_use]
     pub fn after_soak(mut self) -> Self {
         for (package, versions) in std::mem::take(&mut self.later) {
@@ -207,7 +208,7 @@ impl Ripe {
         self
     }
 
-    /// Why `version` of `package` (`name:arch`) may not be installed; `None` when it may.
+    /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it may.
     #[must_use]
     pub fn objection<'a>(
         &'a self,
@@ -333,7 +334,7 @@ mod tests {
             ripe.objection("canary", "b:all", "1").unwrap().to_string(),
             "no node of canary has verified 1"
         );
-        assert!(may(&soaking.ripe(Duration::ZERO, at(0)), "1"), "without a soak time at once");
+        assert!(may(&soaking.ripe(Duration::ZERO, at(0)), "1"), "a soak time of zero allows the version at once");
     }
 
     #[test]
@@ -360,7 +361,7 @@ mod tests {
         let mut soaking = Soaking::new("canary");
         soaking.look([&canary(&[("a:all", "2")])], at(0));
         soaking.look([&canary(&[("a:all", "1")])], at(20));
-        assert!(!may(&soaking.ripe(DAY, at(30)), "2"), "it was rolled back");
+        assert!(!may(&soaking.ripe(DAY, at(30)), "2"), "version 2 was rolled back");
         soaking.look([&canary(&[("a:all", "2")])], at(30));
         assert!(!may(&soaking.ripe(DAY, at(53)), "2"));
         assert!(may(&soaking.ripe(DAY, at(54)), "2"));

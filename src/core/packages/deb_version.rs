@@ -1,4 +1,4 @@
-//! Debian's order of versions (deb-version(7)).
+//! Compares Debian package versions as specified in deb-version(7).
 
 use std::cmp::Ordering;
 
@@ -16,7 +16,8 @@ fn split(version: &str) -> (&str, &str, &str) {
     (epoch, upstream, revision)
 }
 
-/// Alternates between a run of other characters and a run of digits.
+/// Compares two upstream versions or two revisions, alternating between runs of non-digits and runs
+/// of digits.
 fn part(mut a: &str, mut b: &str) -> Ordering {
     while !a.is_empty() || !b.is_empty() {
         let (words_a, words_b) = (take(&mut a, false), take(&mut b, false));
@@ -36,13 +37,14 @@ fn take<'a>(text: &mut &'a str, digits: bool) -> &'a str {
     head
 }
 
-/// Digits of any length, by value.
+/// Returns a sort key that orders digit strings of any length by numeric value.
 fn number(digits: &str) -> (usize, &str) {
     let digits = digits.trim_start_matches('0');
     (digits.len(), digits)
 }
 
-/// `~` before the end, the end before letters, letters before everything else.
+/// Compares two runs of non-digits: `~` sorts first, then the end of the string, then letters, then
+/// all other characters.
 fn words(a: &str, b: &str) -> Ordering {
     let weight = |byte: Option<&u8>| match byte {
         Some(b'~') => -1,

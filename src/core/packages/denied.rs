@@ -1,4 +1,5 @@
-//! What failed on this node and is not tried again by itself, and what an admin lifts of that.
+//! Lists the updates that failed on this node and are not retried automatically, and resolves the
+//! argument of `rebootctl allow` to the denials that it lifts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,86 +13,86 @@ use crate::container_images::{
     recreate::{self, Journal},
 };
 
-/// Least digits by which a plan is named.
+/// Minimum number of hex digits with which an administrator can abbreviate a plan id.
 const LEAST_OF_A_PLAN: usize = 6;
-/// Least digits by which an image is named.
+/// Minimum number of hex digits with which an administrator can abbreviate a container image id.
 const LEAST_OF_AN_IMAGE: usize = 12;
 
-/// What is denied beside the plans that the agent knows of.
+/// Everything that is denied on this node, except for the denied plans in the agent's own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Denials {
-    /// Releases, each with the plans of it that failed, as far as they are known.
+    /// Denied channel releases, each with its plans that are known to have failed.
     pub releases: BTreeMap<Version, BTreeSet<PlanId>>,
-    /// Images of containers.
+    /// Denied container images.
     pub images: Vec<recreate::Denied>,
-    /// Releases of the distribution that this machine is being upgraded to: nothing of them is installed.
+    /// Distribution releases that this machine is being upgraded to. None of their packages are
+    /// installed.
     #[serde(default)]
     pub upgrades: BTreeSet<String>,
-    /// Packages in versions that could not be installed.
+    /// Names of packages that have a denied version.
     #[serde(default)]
     pub packages: BTreeSet<String>,
-    /// Those of `packages` that an administrator has rolled back, by their update.
+    /// The names in `packages` that an administrator has rolled back, grouped by the plan that
+    /// installed them.
     #[serde(default)]
     pub rollbacks: BTreeMap<PlanId, BTreeSet<String>>,
-    /// The releases of the distribution that this machine has: to allow one of them changes nothing.
+    /// The distribution releases that this machine already uses. Allowing one of them succeeds and
+    /// changes nothing.
     #[serde(default)]
-    pub own: BTreeSet<String>,
+    #[serde(rename = "own")] pub own: BTreeSet<String>,
 }
 
-/// What is allowed again.
+/// The denials that one `rebootctl allow` request lifts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lift {
-    /// These releases.
     pub releases: BTreeSet<Version>,
-    /// These plans.
     pub plans: BTreeSet<PlanId>,
-    /// These images.
     pub images: Vec<recreate::Denied>,
-    /// These releases of the distribution: the upgrade to them is done.
+    /// Distribution releases whose upgrade is confirmed as done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub upgrades: BTreeSet<String>,
-    /// These packages.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub packages: BTreeSet<String>,
-    /// Who says so.
+    /// The administrator who made the request.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
 }
 
-/// Why a name does not identify anything to allow again.
+/// Why the argument of `rebootctl allow` does not identify a denial.
 #[derive(Debug, thiserror::Error)]
 pub enum LiftError {
-    /// The name matches several plans.
+    /// The name is a prefix of several plan ids.
     #[error(
-        "\"{name}\" may be each of these plans: {}",
+        "\"{name}\" matches several plans: {}",
         .plans.iter().map(PlanId::as_str).collect::<Vec<_>>().join(", ")
     )]
     Ambiguous {
-        /// The name that was given.
         name: String,
-        /// The plans whose ids begin with it.
         plans: Vec<PlanId>,
     },
     /// Nothing is denied on this node.
     #[error("\"{0}\" is not denied here, nor is anything else")]
     NothingDenied(String),
-    /// Only other things are denied.
+    /// The name matches none of this node's denials.
     #[error("\"{name}\" is not denied here; denied: {}", .denied.words().join(", "))]
     NotDenied {
-        /// The name that was given.
         name: String,
-        /// Everything that is denied.
+        /// All denials on this node, to list them in the message.
         denied: Box<Lift>,
     },
 }
 
 impl Denials {
-    /// What an admin means by a name: a version, the first digits of a plan or of an image, or the name that
-    /// an image was pulled by. A release is lifted with its plans, and a plan with its release: either alone
-    /// would still keep the node. A rolled-back plan stands for its packages. `plans`: those the agent denies.
+    /// Resolves `name` to the denials to lift. The name may be a release version, a prefix of a
+    /// plan id or image id, an image reference, a distribution codename or a package. `plans` are
+    /// the plans that the agent denies.
+    ///
+    /// A release is lifted together with its plans, and a plan together with its release, because
+    /// either denial alone would still block the update. The id of a rolled-back plan selects its
+    /// packages.
     ///
     /// # Errors
-    /// When nothing denied is called so, or several plans are.
+    /// If `name` matches no denial, or matches several plans.
     pub fn named(&self, plans: &BTreeSet<PlanId>, name: &str) -> Result<Lift, LiftError> {
         let of_releases = self.releases.values().flatten();
         let meant: BTreeSet<&PlanId> = plans
@@ -148,8 +149,8 @@ fn is_called(image: &recreate::Denied, name: &str) -> bool {
 }
 
 impl Lift {
-    /// Each in words: `release 2.0.0`, `plan 0123456789ab`, `image web:1 (docker, 0123456789ab)`, `the
-    /// upgrade to trixie`.
+    /// Describes each denial for display: `release 2.0.0`, `plan 0123456789ab`, `image web:1
+    /// (docker, 0123456789ab)`, `the upgrade to trixie`.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let releases = self.releases.iter().map(|version| format!("release {version}"));
@@ -163,7 +164,8 @@ impl Lift {
         releases.chain(plans).chain(images).chain(upgrades).chain(packages).collect()
     }
 
-    /// Forgets that these images failed; whether any of them was denied.
+    /// Removes the selected container images from the denied images in `journal`. Returns whether
+    /// any was removed.
     pub fn lift_images(&self, journal: &mut Journal) -> bool {
         let before = journal.denied.len();
         journal.denied.retain(|image| !self.images.contains(image));
@@ -212,7 +214,7 @@ mod tests {
         let both = ["release 1.0.0", "plan aaaaaa100000"];
         assert_eq!(lifted("1.0.0"), both);
         assert_eq!(lifted("aaaaaa1"), both);
-        assert_eq!(lifted("cccccc0"), both, "one that the agent has forgotten");
+        assert_eq!(lifted("cccccc0"), both, "a plan that the agent no longer lists");
         assert_eq!(lifted("2.0.0"), ["release 2.0.0"]);
         assert_eq!(lifted("bbbbbb"), ["plan bbbbbb000000"]);
     }
@@ -243,7 +245,7 @@ mod tests {
         let (denials, plans) = denials();
         let refused = |name: &str| denials.named(&plans, name).unwrap_err().to_string();
         let both = [plan("aaaaaa1"), plan("aaaaaa2")].map(String::from).join(", ");
-        assert_eq!(refused("aaaaaa"), format!("\"aaaaaa\" may be each of these plans: {both}"));
+        assert_eq!(refused("aaaaaa"), format!("\"aaaaaa\" matches several plans: {both}"));
         let all = "denied: release 1.0.0, release 2.0.0, plan aaaaaa100000, plan aaaaaa200000, \
                    plan bbbbbb000000, image web:1 (docker, 0123456789ab), \
                    image db:1 (docker, 0123456789ac), the upgrade to trixie, package lab-app";

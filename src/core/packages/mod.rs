@@ -1,4 +1,5 @@
-//! Which packages are installed, left out or removed.
+//! Pure decisions about packages: which versions are installed, kept back or removed. The crate
+//! `packages` feeds these functions with data from apt or dnf and acts on the results.
 
 pub mod canary;
 pub mod choice;

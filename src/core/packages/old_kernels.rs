@@ -1,8 +1,9 @@
-//! Which kernels are of no use any more? The package manager says what nobody needs; of that only kernels go,
-//! and none that this machine may have to start.
+//! Selects old kernel packages for removal. Of the packages that the package manager reports as
+//! unneeded, only kernel packages are selected, and never those of a kernel that this machine may
+//! have to boot.
 
-/// The names of packages that go: those of `unneeded` that belong to a kernel, but to none of `kept`, which
-/// are releases as `uname -r` gives them.
+/// Returns the packages in `unneeded` that belong to a kernel that is not in `kept`. `kept` holds
+/// kernel releases as `uname -r` prints them.
 #[must_use]
 pub fn going(unneeded: &[String], kept: &[String]) -> Vec<String> {
     let goes = |name: &&String| {
@@ -11,8 +12,9 @@ pub fn going(unneeded: &[String], kept: &[String]) -> Vec<String> {
     unneeded.iter().filter(goes).cloned().collect()
 }
 
-/// `6.8.0-51-generic` of `linux-modules-6.8.0-51-generic`, `6.8.0-51` of the headers that several kernels
-/// share; nothing of `linux-image-generic` and `linux-libc-dev`.
+/// Extracts the kernel release from a package name: `6.8.0-51-generic` from
+/// `linux-modules-6.8.0-51-generic`, or `6.8.0-51` from headers that several kernels share. Returns
+/// `None` for names such as `linux-image-generic` and `linux-libc-dev`.
 fn release_of(package: &str) -> Option<&str> {
     let name = package.split(':').next().unwrap_or(package);
     let mut rest = name.strip_prefix("linux-")?;
@@ -26,7 +28,7 @@ fn release_of(package: &str) -> Option<&str> {
     }
 }
 
-/// Is one of these a part of the other?
+/// Returns whether two kernel releases are equal, or one extends the other with a `-` suffix.
 fn is_of(release: &str, kernel: &str) -> bool {
     let begins = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
@@ -34,7 +36,8 @@ fn is_of(release: &str, kernel: &str) -> bool {
     begins(release, kernel) || begins(kernel, release)
 }
 
-/// Kernels that this machine was healthy with, the newest first.
+/// Returns the updated list of known good kernels: `running` first, then the most recent other
+/// entry of `before`.
 #[must_use]
 pub fn worked(before: &[String], running: &str) -> Vec<String> {
     let others = before.iter().filter(|release| *release != running).take(1);
@@ -60,12 +63,12 @@ mod tests {
             "linux-image-6.8.0-5-generic",
             "linux-image-6.1.0-56-amd64",
             "linux-image-6.12.48+deb13-amd64",
-            // Of kernels that stay.
+            // Packages of kernels that are kept.
             "linux-image-6.8.0-52-generic",
             "linux-image-6.8.0-52-generic-dbg",
             "linux-headers-6.8.0-52",
             "linux-modules-6.8.0-53-generic",
-            // No kernels.
+            // Packages that belong to no kernel release.
             "linux-libc-dev",
             "linux-base",
             "linux-image-generic",
@@ -86,7 +89,7 @@ mod tests {
         assert_eq!(after(&["1"], "2"), ["2", "1"]);
         assert_eq!(after(&["2", "1"], "2"), ["2", "1"]);
         assert_eq!(after(&["2", "1"], "3"), ["3", "2"]);
-        // Back on the one before.
+        // The machine has booted the previous kernel again.
         assert_eq!(after(&["3", "2"], "2"), ["2", "3"]);
     }
 }

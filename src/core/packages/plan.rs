@@ -1,4 +1,5 @@
-//! The plan: an exact set of package versions, and its identity.
+//! Defines [`Plan`], the exact set of package versions (or the system image) of one update, and its
+//! content-derived id.
 
 use std::fmt;
 
@@ -10,19 +11,19 @@ use crate::digest::{hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
 ///
-/// With the distribution's own archives there is no release version; two nodes run the same release
-/// exactly when their plans have the same digest.
+/// Distribution archives have no release version, so the digest serves as one: two nodes install
+/// the same update exactly when their plan ids are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PlanId(String);
 
-/// The text is not 64 lower-case hex digits.
+/// A string that is not a valid plan id (64 lower-case hex digits).
 #[derive(Debug, thiserror::Error)]
 #[error("\"{0}\" is not a plan id (64 lower-case hex digits)")]
 pub struct BadPlanId(String);
 
 impl PlanId {
-    /// The identity of a set of changes and removals; the order they are listed in does not matter.
+    /// Computes the id of a set of package changes and removals. Their order does not matter.
     #[must_use]
     pub fn of(packages: &[PackageChange], removes: &[Removal]) -> Self {
         let changes =
@@ -37,28 +38,25 @@ impl PlanId {
         Self(hex(&hash.finalize()))
     }
 
-    /// The identity of a whole system.
+    /// Computes the id of a plan that installs a system image.
     #[must_use]
     pub fn of_image(image: &SystemImage) -> Self {
         let SystemImage { version, sha256, size } = image;
         Self(hex(&Sha256::digest(format!("image {version} {sha256} {size}\n"))))
     }
 
-    /// Takes text from outside.
-    ///
-    /// # Errors
-    /// When it is not 64 lower-case hex digits.
+    /// Parses a plan id from untrusted text, which must be 64 lower-case hex digits.
     pub fn parse(text: &str) -> Result<Self, BadPlanId> {
         if is_sha256(text) { Ok(Self(text.to_owned())) } else { Err(BadPlanId(text.to_owned())) }
     }
 
-    /// The whole id.
+    /// Returns all 64 digits of the plan id.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The first twelve digits, for people.
+    /// Returns the first twelve digits of the plan id, for display.
     #[must_use]
     pub fn short(&self) -> &str {
         &self.0[..12]
@@ -84,7 +82,7 @@ impl From<PlanId> for String {
     }
 }
 
-/// One package of a plan.
+/// A package that a plan installs or upgrades.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PackageChange {
     /// Binary package name, without architecture.
@@ -99,11 +97,12 @@ pub struct PackageChange {
     pub sha256: String,
     /// Size of the .deb in bytes.
     pub size: u64,
-    /// Where it comes from, as apt names it (`Debian-Security:12/stable-security`).
+    /// The archive that the package comes from, as apt names it
+    /// (`Debian-Security:12/stable-security`).
     pub origin: String,
 }
 
-/// A package that a plan removes, with everything but its configuration files.
+/// A package that a plan removes. Its configuration files are kept.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Removal {
     /// Binary package name, without architecture.
@@ -115,7 +114,7 @@ pub struct Removal {
 }
 
 impl Removal {
-    /// The change that brings it back; its digest is not known yet.
+    /// Returns the change that reinstalls the removed package, with an empty digest and size.
     #[must_use]
     pub fn reversed(&self) -> PackageChange {
         PackageChange {
@@ -139,16 +138,16 @@ impl fmt::Display for Removal {
 /// Why a package is in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// A security archive has it.
+    /// The new version comes from a security archive.
     Security,
-    /// There is a newer version.
+    /// The new version is an ordinary update.
     Update,
-    /// Another package of the plan needs it, and it was not installed.
+    /// The package is a new dependency of another package in the plan.
     Needed,
 }
 
 impl Why {
-    /// The word people see.
+    /// Returns the name of the reason as it is shown to users.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -160,7 +159,8 @@ impl Why {
 }
 
 impl PackageChange {
-    /// Why it is in the plan. Debian's and Ubuntu's security archives say so in their names.
+    /// Returns why the package is in the plan. Debian's and Ubuntu's security archives are
+    /// recognized by "security" in their names.
     #[must_use]
     pub fn why(&self) -> Why {
         if self.from.is_none() {
@@ -172,15 +172,16 @@ impl PackageChange {
         }
     }
 
-    /// Whether what it replaces is in use until a reboot: a kernel, microcode, or a part of what
-    /// every process is made of. A forecast for people; after the update evidence decides.
+    /// Returns whether updating this package probably needs a reboot (see [`in_use_until_reboot`]).
+    /// This is only a forecast for display: after the update, the reboot evidence decides.
     #[must_use]
     pub fn asks_for_reboot(&self) -> bool {
         in_use_until_reboot(&self.name)
     }
 }
 
-/// Whether what a package of this name replaces is in use until a reboot, as Debian or Fedora name it.
+/// Returns whether the old version of a package stays in use until a reboot. That applies to
+/// kernels, microcode, libc, systemd and D-Bus, by their Debian or Fedora names.
 #[must_use]
 pub fn in_use_until_reboot(name: &str) -> bool {
     let every_process =
@@ -188,7 +189,8 @@ pub fn in_use_until_reboot(name: &str) -> bool {
     every_process || is_of_the_machine(name)
 }
 
-/// Whether a package of this name is a kernel, or microcode: in a container they are its host's.
+/// Returns whether `name` is a kernel or microcode package. A container uses its host's kernel and
+/// microcode instead.
 #[must_use]
 pub fn is_of_the_machine(name: &str) -> bool {
     let kernel = name.strip_prefix("linux-image-");
@@ -197,35 +199,36 @@ pub fn is_of_the_machine(name: &str) -> bool {
         || ["kernel", "kernel-core", "kernel-rt", "linux-firmware", "microcode_ctl"].contains(&name)
 }
 
-/// A whole system, as it goes into a slot ([`boot_slot`](crate::images)).
+/// A complete operating system image that is written to an image slot (see
+/// [`images`](crate::images)).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SystemImage {
-    /// Its version, for people.
+    /// The image's version, for display.
     pub version: String,
-    /// SHA-256 of its file as it lies in the slot, lower-case hex.
+    /// SHA-256 of the image file as stored in the image slot, lower-case hex.
     pub sha256: String,
-    /// The length of that file in bytes.
+    /// Size of the image file in bytes.
     pub size: u64,
 }
 
-/// What a node should install: packages, or a whole system in their place.
+/// One update for a node to install: either a set of packages or a system image.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Plan {
-    /// Digest of all the rest.
+    /// Digest of the plan's packages and removals, or of its image.
     pub id: PlanId,
-    /// Every package that changes, sorted by name.
+    /// The packages to install or upgrade, sorted by name.
     pub packages: Vec<PackageChange>,
-    /// Every package that goes, sorted by name.
+    /// The packages to remove, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removes: Vec<Removal>,
-    /// The system that takes the place of the one that runs; then there are no packages.
+    /// The image that replaces the running system. A plan with an image has no packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Box<SystemImage>>,
 }
 
 impl Plan {
-    /// Each of its packages as one that is left as it is.
+    /// Lists every package of the plan as kept back for the reason `why`.
     #[must_use]
     pub fn kept_back(&self, why: &Objection) -> Vec<KeptBack> {
         let kept = |package: &PackageChange| KeptBack {
@@ -239,7 +242,7 @@ impl Plan {
         self.packages.iter().map(kept).collect()
     }
 
-    /// Makes the plan of a non-empty set; `None` for an empty one.
+    /// Creates a plan from package changes. Returns `None` if there are none.
     #[must_use]
     pub fn new(mut packages: Vec<PackageChange>) -> Option<Self> {
         if packages.is_empty() {
@@ -249,14 +252,15 @@ impl Plan {
         Some(Self { id: PlanId::of(&packages, &[]), packages, removes: Vec::new(), image: None })
     }
 
-    /// The plan to run another system.
+    /// Creates a plan that installs a system image.
     #[must_use]
     pub fn of_image(image: SystemImage) -> Self {
         let id = PlanId::of_image(&image);
         Self { id, packages: Vec::new(), removes: Vec::new(), image: Some(Box::new(image)) }
     }
 
-    /// Whether its id is that of what is in it: packages, or an image and nothing else.
+    /// Returns whether the plan's id matches its contents. A plan with both an image and packages
+    /// is never valid.
     #[must_use]
     pub fn is_itself(&self) -> bool {
         let id = match &self.image {
@@ -267,14 +271,14 @@ impl Plan {
         id == self.id
     }
 
-    /// The plan that removes these as well.
+    /// Sets the packages that the plan removes, and recomputes its id.
     #[must_use]
     pub fn removing(self, mut removes: Vec<Removal>) -> Self {
         removes.sort();
         Self { id: PlanId::of(&self.packages, &removes), removes, ..self }
     }
 
-    /// What it is, in a few words: `3 package(s)`, `image 2026.11.3`.
+    /// Summarizes the plan for display: `3 package(s)`, `image 2026.11.3`.
     #[must_use]
     pub fn in_short(&self) -> String {
         match &self.image {
@@ -283,15 +287,15 @@ impl Plan {
         }
     }
 
-    /// The packages that make a reboot likely.
+    /// Returns the names of the plan's packages that make a reboot likely.
     #[must_use]
     pub fn reboot_expected(&self) -> Vec<&str> {
         let asking = self.packages.iter().filter(|package| package.asks_for_reboot());
         asking.map(|package| package.name.as_str()).collect()
     }
 
-    /// The first package that is a part of a boot loader: it writes to places outside of the system's
-    /// root, such as the boot sector or the firmware's own partition.
+    /// Returns the plan's first boot loader package. Such packages write outside the root file
+    /// system, for example to the boot sector or the EFI system partition.
     #[must_use]
     pub fn boot_loader(&self) -> Option<&str> {
         const LOADERS: [&str; 12] = [
@@ -312,14 +316,14 @@ impl Plan {
         names.into_iter().find(|name| LOADERS.iter().any(|loader| name.starts_with(loader)))
     }
 
-    /// The first package that is a kernel, or microcode: what is made of it lies in `/boot`.
+    /// Returns the plan's first kernel or microcode package. Such packages change files in `/boot`.
     #[must_use]
     pub fn kernel(&self) -> Option<&str> {
         let mut names = self.packages.iter().map(|package| package.name.as_str());
         names.find(|name| is_of_the_machine(name))
     }
 
-    /// Bytes to download.
+    /// Returns the total download size of the plan in bytes.
     #[must_use]
     pub fn download_bytes(&self) -> u64 {
         let packages = self.packages.iter().map(|p| p.size);
@@ -327,10 +331,9 @@ impl Plan {
     }
 }
 
-/// Plans for tests.
-/// Values for tests, also those of other crates.
+/// Builds plans for the tests of this crate and of other crates.
 #[cfg(any(test, feature = "testing"))]
-#[allow(missing_docs, clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
+#[allow(clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
 pub mod testing {
     use super::{PackageChange, Plan};
 
@@ -346,7 +349,7 @@ pub mod testing {
         }
     }
 
-    /// It brings each of these from 1 to 2.
+    /// Returns a plan that upgrades each named package from version 1 to version 2.
     pub fn plan(names: &[&str]) -> Plan {
         let changes = names.iter().map(|name| change(name, "all", Some("1"), "2"));
         Plan::new(changes.collect()).unwrap()

@@ -1,48 +1,48 @@
-//! May an installed package go, for an update that would have it removed?
+//! Decides whether an update may remove an installed package.
 
 use super::choice::Rules;
 use crate::glob::any_matches;
 
-/// An installed package that an update would have removed.
+/// An installed package that an update would remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removable {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
-    /// It says itself that the system cannot do without it (`Essential`, `Protected`).
+    /// The package is marked `Essential` or `Protected`.
     pub essential: bool,
-    /// The admin holds it.
+    /// The administrator has put the package on hold.
     pub held: bool,
-    /// It is part of the kernel that runs.
+    /// The package is part of the running kernel.
     pub runs: bool,
 }
 
-/// Why a package must stay. The message follows the package's name.
+/// Why a package must not be removed. The message is printed after the package's name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalObstacle {
     /// The configuration allows no removals.
     #[error("packages.removals is \"refuse\"")]
     Refused,
-    /// [`Removable::essential`].
+    /// The package is marked `Essential` or `Protected`.
     #[error("the system needs it")]
     Essential,
-    /// [`Removable::held`].
+    /// The administrator has put the package on hold.
     #[error("it is on hold")]
     Held,
-    /// [`Removable::runs`].
-    #[error("it is part of the kernel that runs")]
+    /// The package is part of the running kernel.
+    #[error("it is part of the running kernel")]
     RunningKernel,
-    /// The package is lockkeeper.
-    #[error("it is what updates this machine")]
+    /// The package is lockkeeper itself.
+    #[error("it is needed to update this machine")]
     Lockkeeper,
-    /// A glob of `packages.deny` matches.
+    /// The package matches a glob in `packages.deny`.
     #[error("packages.deny names it")]
     Denied,
-    /// No glob of `packages.allow` matches.
+    /// `packages.allow` is set, and the package matches none of its globs.
     #[error("packages.allow does not name it")]
     NotAllowed,
 }
 
-/// Why the package must stay; `None` when it may be removed.
+/// Returns why `package` must not be removed, or `None` if it may be.
 #[must_use]
 pub fn objection(rules: &Rules, package: &Removable) -> Option<RemovalObstacle> {
     let named = |globs: &[String]| any_matches(globs, &package.name);

@@ -1,4 +1,5 @@
-//! Tells a maintainer script that hangs from one that is slow. Either is only reported, and never killed.
+//! Detects a dpkg maintainer script that hangs, and tells it apart from one that is merely slow. In
+//! both cases the script is only reported, never killed.
 
 use std::time::Duration;
 
@@ -10,20 +11,22 @@ use crate::{
     time::Now,
 };
 
-/// A loop that polls for something uses less than this share of a CPU, and less of the disk.
+/// A script counts as making progress if it uses more than this share of a CPU, or at least
+/// `BUSY_DISK_BYTES` of disk I/O. A polling loop stays below both.
 const BUSY_CPU_PERCENT: u128 = 5;
 const BUSY_DISK_BYTES: u64 = 1 << 20;
-/// An endless loop looks busy, so a busy script is reported after this many times the limit.
+/// An endless loop looks like progress, so even a busy script is reported after this many times the
+/// stall limit.
 const BUSY_FACTOR: u32 = 6;
-/// The most processes that the verdict names.
+/// Maximum number of process ids in the verdict about a stalled script.
 const NAMED_PROCESSES: usize = 8;
 
-/// A maintainer script that runs now. The counters include all processes that it has started.
+/// One sample of a running maintainer script. The counters include all of the script's descendants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Script {
-    /// The package that it belongs to.
+    /// The package that the script belongs to.
     pub package: String,
-    /// `postinst`, `prerm`, …
+    /// The kind of maintainer script, such as `postinst` or `prerm`.
     pub name: String,
     /// The script's own process, then its descendants, parents first.
     pub processes: Vec<Process>,
@@ -31,32 +34,32 @@ pub struct Script {
     pub cpu_millis: u64,
     /// Bytes read from and written to disks so far.
     pub disk_bytes: u64,
-    /// The size of the log that it prints to.
+    /// Size of the log file that the script prints to.
     pub log_bytes: u64,
 }
 
-/// A process of a [`Script`].
+/// A maintainer script's process, or one of its descendants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// Its process id.
     pub pid: u32,
-    /// The name of its program. Arguments are left out, because they may be secret.
+    /// The program name. Arguments are left out, because they may contain secrets.
     pub program: String,
 }
 
-/// Compares samples of the running script.
+/// Tracks the progress of the running maintainer script by comparing successive samples.
 #[derive(Clone, Debug)]
 pub struct ScriptWatch {
     started: Now,
     /// The last sample that showed progress, and its time.
     progress: (Script, Now),
     latest: Script,
-    /// The processes of the sample before the latest.
+    /// The script's processes in the second most recent sample.
     earlier: Vec<Process>,
 }
 
 impl ScriptWatch {
-    /// The watch after another sample. It starts over when another script runs.
+    /// Adds a sample to `watch` and returns the result. Starts over if the sample is of a different
+    /// script.
     #[must_use]
     pub fn after(watch: Option<Self>, script: Script, now: Now) -> Self {
         let pid = |script: &Script| script.processes.first().map(|process| process.pid);
@@ -77,7 +80,8 @@ impl ScriptWatch {
         Self { started: watch.started, progress, latest: script, earlier: watch.latest.processes }
     }
 
-    /// The verdict, if the script has made no progress for `limit`, or has run for much longer.
+    /// Returns a verdict if the script has made no progress for `limit`, or has been busy for
+    /// several times that long.
     #[must_use]
     pub fn verdict(&self, limit: Duration, now: Now) -> Option<Verdict> {
         let more_than = |time| duration(time, Precision::OneUnit);
@@ -93,7 +97,8 @@ impl ScriptWatch {
         } else {
             return None;
         };
-        // Short-lived processes would be gone before anybody could type their ids.
+        // List only processes seen in two samples: short-lived ones would exit before the
+        // administrator could kill them.
         let Script { package, name, processes, .. } = &self.latest;
         let lasting = processes.iter().skip(1).filter(|process| self.earlier.contains(process));
         let lasting: Vec<&Process> =

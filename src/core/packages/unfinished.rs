@@ -1,5 +1,5 @@
-//! What is not finished in the packages of this machine: somebody installs some, or was cut off. A reboot
-//! would come in between, and a kernel without its initrd does not boot.
+//! Describes unfinished package operations: a package manager is running, or was interrupted. Both
+//! block a reboot, because it could leave a kernel without its initrd, which does not boot.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,26 +11,28 @@ use crate::{
     workloads::health::Evidence,
 };
 
-/// At most so many packages are named in a sentence.
+/// Maximum number of packages that one message lists by name.
 const NAMED: usize = 5;
 
-/// The answer of a look.
+/// The executor's report on running and interrupted package operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Unfinished {
-    /// Who is at work now: `dpkg (pid 812) holds /var/lib/dpkg/lock`.
+    /// The package manager that is running now, as a sentence: `dpkg (pid 812) holds
+    /// /var/lib/dpkg/lock`.
     #[serde(default)]
-    pub at_work: Option<String>,
-    /// What was begun and not finished, one sentence each: `lab-a 2.0 is half-configured`.
+    #[serde(rename = "at_work")] pub at_work: Option<String>,
+    /// Half-installed packages, one sentence each: `lab-a 2.0 is half-configured`.
     #[serde(default)]
     pub broken: Vec<String>,
-    /// What was so before the machine was started last, and did not keep it from starting.
+    /// Packages that were already half installed before the last boot, and so do not prevent
+    /// booting.
     #[serde(default)]
-    pub outlived: Vec<String>,
-    /// Somebody else than lockkeeper has changed packages, so many seconds ago. `None` where that is long
-    /// ago.
+    #[serde(rename = "outlived")] pub outlived: Vec<String>,
+    /// Seconds since a program other than lockkeeper changed packages. `None` if there was no
+    /// recent change.
     #[serde(default)]
     pub changed: Option<u64>,
-    /// Stands for the version of each package. `None` while that cannot be determined.
+    /// A digest of the versions of all installed packages. `None` while they cannot be determined.
     #[serde(default)]
     pub installed: Option<String>,
 }
@@ -38,25 +40,26 @@ pub struct Unfinished {
 /// Why the state of the packages forbids a reboot.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RebootObstacle {
-    /// A package manager is running: [`Unfinished::at_work`].
+    /// A package manager is running: [`UnfinishedPackages::lock_holder`].
     #[error("{0}")]
     Busy(String),
-    /// Packages are half installed: [`Unfinished::broken`].
+    /// Packages are half installed: [`UnfinishedPackages::broken`].
     #[error("{}", to_finish(.0))]
     Broken(Vec<String>),
 }
 
-/// What a cycle does about half-installed packages.
+/// Whether half-installed packages block a cycle, or are repaired by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokenPackages {
-    /// It does not begin.
+    /// Half-installed packages keep the cycle from starting.
     Block,
-    /// It finishes their installation.
+    /// The cycle finishes the installation of half-installed packages.
     Repair,
 }
 
 impl Unfinished {
-    /// Why no reboot may come now, whoever wants it.
+    /// Returns why the state of the packages forbids any reboot now, regardless of who requested
+    /// it.
     #[must_use]
     pub fn against_reboot(&self) -> Option<RebootObstacle> {
         let broken =
@@ -64,7 +67,7 @@ impl Unfinished {
         self.at_work.clone().map(RebootObstacle::Busy).or_else(broken)
     }
 
-    /// The same for whoever is about to disturb the node.
+    /// Returns the package-related blockers to check before a cycle disturbs the node.
     #[must_use]
     pub fn blockers(&self, broken: BrokenPackages) -> [Blocker; 3] {
         let seen = |kind, reason: Option<String>| {
@@ -81,7 +84,8 @@ impl Unfinished {
         ]
     }
 
-    /// What an admin should know of it. Who is at work knows it.
+    /// Returns a verdict that reports half-installed packages. Returns `None` while a package
+    /// manager is running, because they are expected then.
     #[must_use]
     pub fn verdict(&self) -> Option<Verdict> {
         let all: Vec<String> = self.broken.iter().chain(&self.outlived).cloned().collect();
@@ -90,17 +94,18 @@ impl Unfinished {
     }
 }
 
-/// What lockkeeper finishes itself in its next cycle, and what it has tried to.
+/// Tracks which half-installed packages the next cycle should repair, and which repairs were
+/// already attempted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Repairs {
-    /// What was broken at the last look.
+    /// The packages that were half installed at the last inspection.
     broken: Vec<String>,
-    /// What was broken before the last repair, which is made once.
+    /// The packages that were half installed before the last repair. Each is repaired only once.
     tried: Vec<String>,
 }
 
 impl Repairs {
-    /// A look at the packages.
+    /// Records the latest report on half-installed packages, unless a package manager is running.
     pub(crate) fn see(&mut self, seen: &Unfinished) {
         if seen.at_work.is_none() {
             self.broken.clone_from(&seen.broken);
@@ -108,13 +113,13 @@ impl Repairs {
         }
     }
 
-    /// Is there something that was not tried yet?
+    /// Returns whether a package is half installed and no repair of it has been attempted.
     #[must_use]
     pub(crate) fn are_due(&self) -> bool {
         self.broken.iter().any(|broken| !self.tried.contains(broken))
     }
 
-    /// A repair has been made, whatever came of it.
+    /// Records that a repair was attempted, whether or not it succeeded.
     pub fn made(&mut self) {
         self.tried.clone_from(&self.broken);
     }

@@ -1,18 +1,18 @@
-//! A version that an archive offers.
+//! Defines [`Candidate`], the input that the selection rules accept or keep back.
 
 use super::origin::Release;
 
-/// A version that apt would install.
+/// A package version that the package manager proposes to install.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: &'a str,
     /// Debian architecture.
     pub arch: &'a str,
     /// The version that would be installed.
     pub version: &'a str,
-    /// It is not installed in any version.
+    /// No version of the package is installed yet.
     pub is_new: bool,
-    /// The archives that have it.
+    /// The archives that offer this version.
     pub releases: &'a [Release],
 }

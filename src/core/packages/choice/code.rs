@@ -1,59 +1,61 @@
-//! The kinds of reasons for keeping a package back.
+//! Stable codes for the reasons why a package update is kept back. They appear in state files and
+//! JSON output.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The kind of an [`Objection`](super::Objection). docs/packages.md lists the words.
+/// The machine-readable code of a [`KeepBackReason`](super::KeepBackReason). docs/packages.md lists
+/// the codes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Code {
-    /// The canary group has not verified it, or not long enough ago.
+    /// The canary group has not verified the version, or its soak time has not passed.
     Canary,
-    /// `packages.deny` names it.
+    /// The package matches `packages.deny`.
     Denied,
-    /// It is older than the installed version.
+    /// The version is older than the installed one.
     Downgrade,
-    /// Its installation has failed on this machine.
+    /// Installing the version has failed on this machine.
     Failed,
     /// The package is on hold.
     Held,
-    /// It needs a package that is kept back.
+    /// The update depends on a package that is kept back.
     Needs,
-    /// It is a new dependency, and those are not allowed.
+    /// The package is a new dependency, and `packages.new_dependencies` refuses those.
     New,
-    /// It belongs to a release that the machine is still being upgraded to.
+    /// The version belongs to a distribution release that the machine is still being upgraded to.
     NewRelease,
-    /// `packages.allow` does not name it.
+    /// The package does not match `packages.allow`.
     NotAllowed,
-    /// `packages.origins` leaves its archive out.
+    /// `packages.origins` excludes the version's archive.
     Origin,
     /// A phased update that has not reached this machine.
     Phased,
     /// apt's preferences choose another version.
     Pinned,
-    /// A hook or the package manager refused to install it.
+    /// A hook or the package manager refused to install the version.
     Refused,
-    /// The release channel does not allow it.
+    /// The release channel does not allow the version.
     Release,
-    /// It would remove another package.
+    /// The update would remove another package.
     Removes,
-    /// An administrator has rolled it back on this machine.
+    /// An administrator has rolled the version back on this machine.
     RolledBack,
-    /// There is no room for it on the disk.
+    /// There is not enough disk space for the update.
     Space,
-    /// What it depends on is not available.
+    /// A dependency of the version is not available.
     Unmet,
-    /// Another update would remove it. Its word is that of [`Self::Removes`].
+    /// Another update would remove the package. Serialized with the same code as [`Self::Removes`].
     #[serde(skip)]
     Removed,
-    /// A word that a newer version has stored.
+    /// An unknown code that a newer version of lockkeeper has stored.
     #[serde(untagged)]
     Other(String),
 }
 
 impl Code {
-    /// The stable word.
+    /// Returns the stable code as it is stored and displayed.
     #[must_use]
     pub fn as_str(&self) -> &str {
         match self {
@@ -79,13 +81,14 @@ impl Code {
         }
     }
 
-    /// Whether other packages are the cause.
+    /// Returns whether the update is kept back because of other packages.
     #[must_use]
     pub const fn is_about_others(&self) -> bool {
         matches!(self, Self::Needs | Self::Removes | Self::Removed | Self::Unmet)
     }
 
-    /// Whether the machine's admin wants the package to stay as it is.
+    /// Returns whether the administrator deliberately keeps the package at its version, by a hold,
+    /// a pin or the configuration.
     #[must_use]
     pub const fn is_by_admin(&self) -> bool {
         matches!(self, Self::Held | Self::Pinned | Self::Denied | Self::NotAllowed)

@@ -1,5 +1,5 @@
-//! Versions whose own installation has failed on this machine, or that an administrator has rolled back: they
-//! are left out, and nothing else is.
+//! Tracks package versions that failed to install on this machine, or that an administrator rolled
+//! back. Later plans leave out exactly these versions and still install other updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 use super::{candidate::Candidate, code::Code, objection::Objection};
 use crate::packages::plan::{PackageChange, Plan, PlanId};
 
-/// Newest format of [`Memory`] known here.
+/// The newest schema version of [`FaultyVersions`] that this build can read.
 pub const SCHEMA: u32 = 1;
 
-/// A version that could not be installed here.
+/// A package version that failed to install on this machine, or was rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Faulty {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// The version.
     pub version: String,
-    /// What the package manager said of it.
+    /// The package manager's error message, or a note that an administrator rolled the version
+    /// back.
     pub why: String,
-    /// When.
+    /// When the version failed or was rolled back.
     pub at: Timestamp,
-    /// The update that an administrator has rolled back, if that is the reason.
+    /// The plan that an administrator rolled back. `None` if the installation failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_of: Option<PlanId>,
 }
 
-/// All of them.
+/// The stored list of package versions that are not tried again on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
     schema: u32,
@@ -44,8 +44,9 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// With the packages of `plan` that are `blamed` by name, each with what was said. The same package in
-    /// an older version is forgotten: that one is not on offer any more.
+    /// Adds the packages of `plan` that are listed in `blamed`, as pairs of name and error message.
+    /// An entry for an older version of the same package is dropped, because that version is no
+    /// longer offered.
     #[must_use]
     pub fn with(mut self, plan: &Plan, blamed: &[(String, String)], at: Timestamp) -> Self {
         for (name, why) in blamed {
@@ -56,8 +57,8 @@ impl Memory {
         self
     }
 
-    /// With the versions that `plan` has upgraded to. Its new packages are not denied: a newer version of another
-    /// package may need them.
+    /// Adds the versions that the rolled-back `plan` had upgraded to. The plan's new packages are
+    /// not denied, because a newer version of another package may need them.
     #[must_use]
     pub fn with_rollback(mut self, plan: &Plan, at: Timestamp) -> Self {
         for package in plan.packages.iter().filter(|package| package.from.is_some()) {
@@ -84,7 +85,7 @@ impl Memory {
         });
     }
 
-    /// The names of the rolled-back packages, by their update.
+    /// Returns the names of the rolled-back packages, grouped by plan.
     #[must_use]
     pub fn rollbacks(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
         let mut rollbacks = BTreeMap::<_, BTreeSet<_>>::new();
@@ -96,19 +97,19 @@ impl Memory {
         rollbacks
     }
 
-    /// Without these: somebody lets them be tried again.
+    /// Removes the packages `names` from the list, so that they are tried again.
     #[must_use]
     pub fn without(mut self, names: &[String]) -> Self {
         self.packages.retain(|faulty| !names.contains(&faulty.name));
         self
     }
 
-    /// Their names.
+    /// Returns the names of all packages that have a faulty version.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.packages.iter().map(|faulty| &faulty.name)
     }
 
-    /// Whether one of them is a part of `plan`.
+    /// Returns whether `plan` installs any of the faulty versions.
     #[must_use]
     pub fn is_in(&self, plan: &Plan) -> bool {
         let same = |faulty: &Faulty| {
@@ -120,7 +121,7 @@ impl Memory {
         self.packages.iter().any(same)
     }
 
-    /// Why a version is not tried again.
+    /// Returns a reason to keep `candidate` back if it is a faulty version.
     #[must_use]
     pub fn objection(&self, candidate: &Candidate<'_>) -> Option<Objection> {
         let faulty = self.packages.iter().find(|faulty| {
@@ -134,7 +135,7 @@ impl Memory {
             return Some(Objection::new(Code::RolledBack, text));
         }
         let text = format!(
-            "it could not be installed here: {why} (`rebootctl allow {name}` has it tried again)"
+            "it could not be installed here: {why} (`rebootctl allow {name}` allows another attempt)"
         );
         Some(Objection::new(Code::Failed, text))
     }
@@ -164,7 +165,7 @@ mod tests {
         }
         assert!(memory.is_in(&plan(&["a"])) && !memory.is_in(&plan(&["b"])));
         let again = memory.clone().with(&plan(&["a"]), &blamed, Timestamp::UNIX_EPOCH);
-        assert_eq!(again, memory, "once");
+        assert_eq!(again, memory, "a repeated failure adds no second entry");
         assert_eq!(memory.without(&["a".to_owned()]), Memory::default());
     }
 }

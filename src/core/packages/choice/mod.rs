@@ -1,7 +1,8 @@
-//! Which versions of which packages may be installed here?
+//! Decides which package versions may be installed on this machine.
 //!
-//! apt resolves; these rules say what of its answer is not wanted, and why. What they refuse is
-//! hidden from apt, and it resolves again.
+//! The package manager resolves the upgrade, and [`SelectionRules`] reject unwanted versions in its
+//! result, each with a reason. The caller hides the rejected versions from the package manager and
+//! resolves again.
 
 use self::upgrade::Upgrade;
 pub use self::{
@@ -20,34 +21,36 @@ pub(crate) mod objection;
 pub(crate) mod origin;
 pub mod upgrade;
 
-/// All that packages are chosen by.
+/// All rules that decide which package versions may be installed.
 #[derive(Clone, Debug)]
 pub struct Rules {
+    /// Patterns for the archives that packages may come from. `None` allows all archives.
     patterns: Option<Vec<Pattern>>,
-    /// The archives of security updates.
+    /// Patterns for the distribution's security archives.
     security: Vec<Pattern>,
     distribution: Distribution,
-    /// The upgrade to another release that is under way.
+    /// The unfinished upgrade to another distribution release, if there is one.
     upgrade: Option<Upgrade>,
-    /// Only these packages (globs); none means every package.
+    /// Globs for the only packages that may be updated. An empty list allows all packages.
     pub allow: Vec<String>,
-    /// Never these (globs).
+    /// Globs for packages that are never installed or updated.
     pub deny: Vec<String>,
-    /// Packages that are not installed may be installed with those that need them.
+    /// Whether an update may install new packages as dependencies.
     pub new_dependencies: bool,
-    /// Installed packages may be removed for an update ([`super::removal`]).
+    /// Whether an update may remove installed packages (see [`super::removal`]).
     pub removals: bool,
-    /// The canary group that is followed, and what its nodes allow.
+    /// The canary group that this node follows, and the versions that the group has verified.
     pub canary: Option<(String, Ripe)>,
-    /// What the release channel allows, where one is followed.
+    /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<Allowed>,
-    /// The address below which a follower has saved packages. `packages.origins` allowed them when they were saved.
+    /// URI prefix of the packages that a canary follower has saved locally. They are always
+    /// accepted, because `packages.origins` allowed them when they were saved.
     pub saved_below: Option<String>,
-    /// What could not be installed on this machine.
+    /// Package versions that failed to install on this machine, or were rolled back.
     pub faulty: faulty::Memory,
 }
 
-/// What packages of kernels are called: Debian's and Ubuntu's, Proxmox VE's, Raspberry Pi OS's.
+/// Name prefixes of kernel packages on Debian, Ubuntu, Proxmox VE and Raspberry Pi OS.
 const KERNELS: [&str; 5] = [
     "linux-image-",
     "proxmox-kernel-",
@@ -56,8 +59,8 @@ const KERNELS: [&str; 5] = [
     "raspberrypi-kernel",
 ];
 
-/// The kernel that is not updated because of the archive it comes from, and the line that lets that one in beside
-/// those of `origins`.
+/// Returns a warning if a kernel update is kept back because `packages.origins` excludes its
+/// archive. The warning ends with a configuration line that adds the archive to `origins`.
 #[must_use]
 pub fn kernel_left_out(kept_back: &[KeptBack], mut origins: Vec<String>) -> Option<String> {
     let is_kernel = |kept: &&KeptBack| KERNELS.iter().any(|name| kept.name.starts_with(name));
@@ -72,10 +75,10 @@ pub fn kernel_left_out(kept_back: &[KeptBack], mut origins: Vec<String>) -> Opti
 }
 
 impl Rules {
-    /// Rules with these archives, and nothing else that restricts.
+    /// Creates rules that restrict only the archives that packages may come from.
     ///
     /// # Errors
-    /// When it is not known which archives are those of this distribution.
+    /// If the distribution's archives are unknown, or a pattern is malformed.
     pub fn of(origins: &Origins, distribution: Distribution) -> Result<Self, OriginsError> {
         Ok(Self {
             patterns: origins.patterns(&distribution)?,
@@ -93,7 +96,8 @@ impl Rules {
         })
     }
 
-    /// The same in the middle of an upgrade to another release: the one that was there counts.
+    /// Adapts the rules to an unfinished release upgrade: patterns match the codename from before
+    /// the upgrade.
     #[must_use]
     pub fn during(mut self, upgrade: Upgrade) -> Self {
         if !upgrade.home.is_empty() {
@@ -102,13 +106,14 @@ impl Rules {
         Self { upgrade: Some(upgrade), ..self }
     }
 
-    /// Whether the archives of a version must be known.
+    /// Returns whether the rules need to know which archives offer a version.
     #[must_use]
     pub fn ask_for_origins(&self) -> bool {
         self.patterns.is_some() || self.upgrade.is_some()
     }
 
-    /// Why a version that only these archives have has to wait for the end of an upgrade.
+    /// Returns a reason to keep a version back if all archives that offer it (`releases`) belong to
+    /// the target of an unfinished release upgrade.
     #[must_use]
     pub fn too_new(&self, releases: &[Release]) -> Option<Objection> {
         let upgrade = self.upgrade.as_ref()?;
@@ -116,7 +121,7 @@ impl Rules {
         all.then(|| upgrade.objection())
     }
 
-    /// Why a version may not be installed; `None` when it may.
+    /// Returns why `candidate` must be kept back, or `None` if it may be installed.
     #[must_use]
     pub fn objection(&self, candidate: Candidate<'_>) -> Option<Objection> {
         if let Some(why) = self.too_new(candidate.releases) {
@@ -149,14 +154,15 @@ impl Rules {
         self.origin_objection(candidate.releases).or_else(by_release).or_else(by_canary)
     }
 
-    /// Why the file of a version that nothing stands against may not be installed.
+    /// Checks the digest of an otherwise allowed package against the channel's release. Returns the
+    /// reason if the file is rejected.
     #[must_use]
     pub fn digest_objection(&self, package: &str, sha256: Option<&str>) -> Option<Objection> {
         let why = self.release.as_ref()?.file_objection(package, sha256)?;
         Some(Objection::new(Code::Release, why.to_string()))
     }
 
-    /// Whether packages may come from an archive.
+    /// Returns whether packages may come from the archive `release`.
     #[must_use]
     pub fn wants(&self, release: &Release) -> bool {
         if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.brings(release)) {
@@ -169,21 +175,23 @@ impl Rules {
         self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(meant))
     }
 
-    /// Whether one of these is an archive of security updates.
+    /// Returns whether any of `releases` is a security archive.
     #[must_use]
     pub fn is_security(&self, releases: &[Release]) -> bool {
         let is_one = |release| self.security.iter().any(|p| p.matches(release, &self.distribution));
         releases.iter().any(is_one)
     }
 
-    /// Whether a version is also in an archive that is not wanted: then the file counts, too.
+    /// Returns whether any of `releases` is not allowed. If so, the file that apt would download
+    /// must be checked too, with [`Self::uri_rejection`].
     #[must_use]
     pub fn is_disputed(&self, releases: &[Release]) -> bool {
         releases.iter().any(|release| !self.wants(release))
     }
 
-    /// Why the file that apt would take of a version may not be installed, by the archives that have
-    /// the version; `None` when it may. To apt it is one version, whatever is in the files.
+    /// Returns a reason to keep a version back unless `uri`, from which apt would download it,
+    /// belongs to an allowed archive in `releases`. apt treats equal versions from different
+    /// archives as one, even if their files differ.
     #[must_use]
     pub fn file_objection(&self, releases: &[Release], uri: &str) -> Option<Objection> {
         let reach = releases.iter().filter_map(|release| release.reach(uri)).max();
@@ -192,8 +200,8 @@ impl Rules {
             return None;
         }
         let text = format!(
-            "apt would take it from {uri}, in no archive of packages.origins; \
-             one of them has the version, too, as another file: name its source before the others"
+            "apt would download it from {uri}, which packages.origins leaves out; an allowed archive has the \
+                same version as a different file: list that archive's source before the others"
         );
         Some(Objection::new(Code::Origin, text))
     }
@@ -204,13 +212,13 @@ impl Rules {
             return None;
         }
         let text = match releases {
-            [] => "it is not known which archive it comes from".to_owned(),
+            [] => "the archive that it comes from is unknown".to_owned(),
             releases => {
                 let named: Vec<String> = releases.iter().map(Release::to_string).collect();
                 format!("it comes from {}, which packages.origins leaves out", named.join("; "))
             }
         };
-        // The label says no more, and may have a comma in it.
+        // Leave the label out of the pattern: it adds nothing, and may contain a comma.
         let pattern =
             |release: &Release| Release { label: String::new(), ..release.clone() }.to_string();
         Some(Objection {
@@ -366,7 +374,7 @@ mod tests {
             (&mint, release("Ubuntu", "noble-backports", "noble", "Ubuntu"), false, false),
             (&mint, release("Docker", "noble", "noble", "Docker CE"), false, false),
             (&raspbian, release("Raspbian", "oldstable", "bookworm", "Raspbian"), true, false),
-            // Built for another processor.
+            // Debian's packages are built for a different CPU than Raspbian's.
             (&raspbian, release("Debian", "oldstable", "bookworm", "Debian"), false, false),
         ] {
             let is = |origins: &Origins| {
@@ -472,7 +480,7 @@ mod tests {
             assert_eq!(code(&rules, name, is_new), expected, "{name}");
         }
         let open = Rules { new_dependencies: true, ..rules };
-        assert_eq!(code(&open, "b", true), "", "it comes with an allowed one");
+        assert_eq!(code(&open, "b", true), "", "a new dependency need not match packages.allow");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Why a version is not installed.
+//! Types that report which package updates are kept back, and why.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,44 +7,41 @@ use super::code::Code;
 /// Why a package is not updated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Objection {
-    /// Its kind.
     pub code: Code,
-    /// The sentence.
+    /// The explanation that is shown to the administrator.
     pub text: String,
-    /// The archive that is left out, as a pattern for `packages.origins`.
+    /// If the version's archive is excluded, a pattern for `packages.origins` that would allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
 }
 
 impl Objection {
-    /// A word and a sentence.
     #[must_use]
     pub fn new(code: Code, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), archive: None }
     }
 }
 
-/// A package that has a newer version and is left as it is.
+/// A package that is not updated although a newer version is available.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeptBack {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// Version installed now; `None` for one that would have come along.
+    /// The installed version, or `None` for a new dependency.
     pub installed: Option<String>,
-    /// The version it is not updated to.
+    /// The available version that is kept back.
     pub version: String,
-    /// Why.
     #[serde(flatten)]
     pub why: Objection,
-    /// Is it a security update?
+    /// Whether the kept-back version is a security update.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub security: bool,
 }
 
 impl KeptBack {
-    /// A security update that does not come by itself some day: somebody has to do something for it.
+    /// Returns whether this is a security update that stays kept back until an administrator acts.
     #[must_use]
     pub fn leaves_a_hole(&self) -> bool {
         let code = &self.why.code;

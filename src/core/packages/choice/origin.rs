@@ -1,10 +1,12 @@
-//! Archives, by what they say of themselves, and the distribution whose they are.
+//! Implements `packages.origins`: matches package archives against patterns, by the fields of their
+//! Release files, and knows the default archives of each distribution.
 
 use std::fmt;
 
 use crate::glob::matches;
 
-/// What a signed archive says of itself in its Release file, and where it is (`apt_preferences(5)`).
+/// The identifying fields of a signed archive's Release file, and the archive's location
+/// (`apt_preferences(5)`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Release {
     /// `o`: Origin (`Debian`).
@@ -17,14 +19,15 @@ pub struct Release {
     pub codename: String,
     /// `c`: component (`main`).
     pub component: String,
-    /// Host it is fetched from; of a list of mirrors all, with spaces between them.
+    /// The host that the archive is fetched from. For a mirror list, all hosts, separated by
+    /// spaces.
     pub site: String,
-    /// What the addresses of its files begin with (`http://deb.example.com/debian`).
+    /// The URI prefix of the archive's files (`http://deb.example.com/debian`).
     pub base: String,
 }
 
 impl Release {
-    /// Does a file lie below its address? Then how long that address is.
+    /// Returns the length of the archive's base URI if `uri` lies below it.
     pub(super) fn reach(&self, uri: &str) -> Option<usize> {
         let base = self.base.trim_end_matches('/');
         let rest = uri.strip_prefix(base).filter(|_| !base.is_empty())?;
@@ -33,7 +36,7 @@ impl Release {
 }
 
 impl fmt::Display for Release {
-    /// `o=Debian,n=bookworm,l=Debian`, as a pattern would be written.
+    /// Formats the archive as an origin pattern: `o=Debian,n=bookworm,l=Debian`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [("o", &self.origin), ("n", &self.codename), ("l", &self.label)];
         let named = parts.iter().filter(|(_, value)| !value.is_empty());
@@ -43,7 +46,7 @@ impl fmt::Display for Release {
     }
 }
 
-/// One field of a [`Release`].
+/// A field of an [`ArchiveRelease`] that an origin pattern can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
     Origin,
@@ -55,7 +58,7 @@ enum Field {
 }
 
 impl Field {
-    /// By the names that apt's own patterns have, short and long.
+    /// Parses a field name, in the short or long form that apt's own patterns use.
     fn named(name: &str) -> Option<Self> {
         Some(match name {
             "o" | "origin" => Self::Origin,
@@ -80,12 +83,12 @@ impl Field {
     }
 }
 
-/// Archives by what they say of themselves: `o=Debian,n=${codename}-security`. Every part must
-/// match; `*` stands for anything, `\\,` for a comma.
+/// A pattern that selects archives by their Release fields: `o=Debian,n=${codename}-security`.
+/// Every part must match. `*` is a wildcard, and `\\,` is a literal comma.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern(Vec<(Field, String)>);
 
-/// Why a text is not a [`Pattern`].
+/// Why a string is not a valid [`OriginPattern`].
 #[derive(Debug, thiserror::Error)]
 pub enum PatternError {
     #[error("{0:?} has no \"=\"")]
@@ -99,10 +102,7 @@ pub enum PatternError {
 }
 
 impl Pattern {
-    /// Reads one.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses an origin pattern from comma-separated `key=glob` parts.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let part = |part: &str| {
             let (key, glob) =
@@ -118,19 +118,20 @@ impl Pattern {
             }
             Ok((field, glob.to_owned()))
         };
-        // No name has a NUL.
+        // NUL occurs in no archive name, so it can stand in for escaped commas.
         let text = text.replace("\\,", "\0");
         let parts = text.split(',').map(|text| part(&text.replace('\0', ",")));
         parts.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether an archive of `distribution` is meant.
+    /// Returns whether the archive `release` matches the pattern. `distribution` supplies the
+    /// values of variables.
     #[must_use]
     pub fn matches(&self, release: &Release, distribution: &Distribution) -> bool {
         let part = |(field, glob): &(Field, String)| {
             let glob = distribution.fill_in(glob);
             match field {
-                // A list of mirrors has several.
+                // An archive with a mirror list has several sites.
                 Field::Site => release.site.split(' ').any(|site| matches(&glob, site)),
                 _ => matches(&glob, field.of(release)),
             }
@@ -139,7 +140,7 @@ impl Pattern {
     }
 }
 
-/// The first `${…}` that does not stand for anything.
+/// Returns the first `${…}` in `text` that is not a known variable.
 fn unknown_variable(text: &str) -> Option<String> {
     let mut parts = text.split("${");
     parts.next();
@@ -148,26 +149,27 @@ fn unknown_variable(text: &str) -> Option<String> {
     unknown.next().map(|name| format!("${{{name}}}"))
 }
 
-/// What may stand in a pattern; the last is unattended-upgrades' word for the first.
+/// The variables that origin patterns may use. `distro_codename` is unattended-upgrades' name for
+/// `codename`.
 const VARIABLES: [&str; 3] = ["codename", "distro_id", "distro_codename"];
 
-/// The distribution that runs (os-release(5)).
+/// The running distribution, as described by os-release(5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
-    /// `ID`: `debian`, `ubuntu`; empty when it is not known.
+    /// `ID`, such as `debian` or `ubuntu`. Empty if unknown.
     pub id: String,
-    /// `ID_LIKE`: those it is made from, each a word.
+    /// `ID_LIKE`: the distributions that this one derives from, separated by spaces.
     pub like: String,
     /// `VERSION_CODENAME`: `bookworm`.
     pub codename: String,
     /// `VERSION_ID`: `12`; Debian's testing and unstable have none.
     pub version: String,
-    /// `UBUNTU_CODENAME` or `DEBIAN_CODENAME`: the release it is made from.
+    /// `UBUNTU_CODENAME` or `DEBIAN_CODENAME`: the release that a derivative is based on.
     pub base: String,
 }
 
 impl Distribution {
-    /// Reads an os-release file.
+    /// Parses the contents of an os-release file.
     #[must_use]
     pub fn parse(os_release: &str) -> Self {
         let value = |key: &str| {
@@ -187,13 +189,13 @@ impl Distribution {
         }
     }
 
-    /// Is it this one, or made from it?
+    /// Returns whether this distribution is `id` or derives from it.
     #[must_use]
     pub fn is_like(&self, id: &str) -> bool {
         self.id == id || self.like.split_whitespace().any(|word| word == id)
     }
 
-    /// Its name in Release files.
+    /// Returns the distribution's name as it appears in the `Origin` field of Release files.
     fn origin(&self) -> &str {
         match self.id.as_str() {
             "debian" => "Debian",
@@ -202,8 +204,9 @@ impl Distribution {
         }
     }
 
-    /// Its archives by patterns: first those of the release, then those of security updates. One that is made
-    /// from another takes most from there, if it says from which release, and else has rebuilt everything.
+    /// Returns patterns for the distribution's regular archives and for its security archives. A
+    /// derivative also uses the archives of its base if os-release names the base release.
+    /// Otherwise it is assumed to have rebuilt all packages.
     fn archives(&self) -> (Vec<String>, Vec<String>) {
         let of = |id: &str, codename: &str| {
             let fill = |patterns: &[&str]| -> Vec<String> {
@@ -216,7 +219,8 @@ impl Distribution {
         let Some(made_from) = made_from else { return (Vec::new(), Vec::new()) };
         if ["ubuntu", "debian"].contains(&self.id.as_str()) {
             let (mut release, security) = of(&self.id, "${codename}");
-            // Unstable has the os-release of testing, whose codename its archive does not have.
+            // Debian unstable ships the os-release of testing, but its archive has the codename
+            // `sid`.
             if self.id == "debian" && self.version.is_empty() {
                 release.push("o=Debian,n=sid".to_owned());
             }
@@ -240,7 +244,7 @@ impl Distribution {
     }
 }
 
-/// The archives of those that others are made from: of the release, and of its security updates.
+/// Returns patterns for the regular archives and the security archives of Debian or Ubuntu.
 fn known(id: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match id {
         "debian" => (
@@ -258,7 +262,7 @@ fn known(id: &str) -> (&'static [&'static str], &'static [&'static str]) {
                 "o=Ubuntu,a=${codename}-security",
                 "o=UbuntuESM,a=${codename}-infra-security",
                 "o=UbuntuESMApps,a=${codename}-apps-security",
-                // What they have is in no other archive as it was certified.
+                // The certified builds of FIPS packages exist in no other archive.
                 "o=UbuntuFIPS*,n=${codename}*",
             ],
         ),
@@ -269,14 +273,14 @@ fn known(id: &str) -> (&'static [&'static str], &'static [&'static str]) {
 /// The archives that packages may come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Origins {
-    /// The distribution's own: release, updates and security.
+    /// The distribution's own release, updates and security archives.
     #[default]
     Distribution,
     /// The distribution's security archives.
     Security,
-    /// All that apt is told of.
+    /// All archives that apt is configured with.
     All,
-    /// Those that match one of these.
+    /// Archives that match any of these patterns.
     Patterns(Vec<String>),
 }
 
@@ -285,14 +289,13 @@ pub enum Origins {
 pub enum OriginsError {
     /// os-release does not name the release.
     #[error(
-        "which release this is cannot be determined, since /etc/os-release has no VERSION_CODENAME: \
-         name its archives in packages.origins (docs/packages.md)"
+        "cannot determine the distribution's release, because /etc/os-release has no VERSION_CODENAME: list \
+            its archives in packages.origins (docs/packages.md)"
     )]
     NoCodename,
-    /// We have no patterns for the distribution with this `ID`.
+    /// lockkeeper has no built-in archive patterns for the distribution with this `ID`.
     #[error(
-        "which archives are those of the distribution {0:?} is not known: name them in \
-         packages.origins (docs/packages.md)"
+        "the archives of the distribution {0:?} are unknown: list them in packages.origins (docs/packages.md)"
     )]
     UnknownDistribution(String),
     /// A pattern is malformed.
@@ -301,21 +304,21 @@ pub enum OriginsError {
 }
 
 impl Origins {
-    /// The word of those that have one.
+    /// The keywords that `packages.origins` accepts, each with its value.
     pub const WORDS: [(&'static str, Self); 3] =
         [("distribution", Self::Distribution), ("security", Self::Security), ("all", Self::All)];
 
-    /// What `text` stands for in a list of patterns, if it is a word.
+    /// Parses a keyword that appears in a list of patterns. `all` is not valid there.
     #[must_use]
     pub fn in_list(text: &str) -> Option<Self> {
         let found = Self::WORDS.into_iter().find(|(word, _)| *word == text);
         found.map(|(_, origins)| origins).filter(|origins| *origins != Self::All)
     }
 
-    /// The patterns meant; `None` for everything.
+    /// Returns the parsed patterns for the allowed archives, or `None` if all archives are allowed.
     ///
     /// # Errors
-    /// When it is not known which archives are those of this distribution.
+    /// If the distribution's archives are unknown, or a pattern is malformed.
     pub(super) fn patterns(
         &self,
         distribution: &Distribution,
@@ -326,10 +329,11 @@ impl Origins {
         Ok(texts.is_some().then_some(patterns))
     }
 
-    /// The same as an admin would write them.
+    /// Returns the patterns for the allowed archives as an administrator would write them, or
+    /// `None` if all archives are allowed.
     ///
     /// # Errors
-    /// When it is not known which archives are those of this distribution.
+    /// If the distribution's archives are unknown.
     pub fn texts(&self, distribution: &Distribution) -> Result<Option<Vec<String>>, OriginsError> {
         let (release, security) = distribution.archives();
         let texts: Vec<String> = match self {

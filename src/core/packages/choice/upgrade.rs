@@ -1,8 +1,9 @@
-//! Is this machine in the middle of an upgrade to another release of its distribution?
+//! Detects that this machine is in the middle of an upgrade to another release of its distribution.
 //!
-//! The sources are changed first, os-release by one of the first packages; whoever stops there has half
-//! of each release. So what was there at the last look is remembered, and what takes its place is
-//! installed when somebody says that the upgrade is done, or when nothing of it is left to do.
+//! In such an upgrade, apt's sources change first, and one of the first packages changes
+//! os-release. An upgrade that stops there leaves a mix of both releases. So each check stores the
+//! releases in use, and packages of a new release are kept back until an administrator confirms
+//! that the upgrade is done, or nothing is left to upgrade.
 
 use std::collections::BTreeSet;
 
@@ -11,56 +12,59 @@ use serde::{Deserialize, Serialize};
 
 use super::{Distribution, Release, code::Code, objection::Objection};
 
-/// Schema of [`Memory`].
+/// Schema version of [`ReleaseState`].
 pub const SCHEMA: u32 = 1;
-/// apt upgrades by itself from archives of this priority on.
+/// The lowest pin priority at which apt upgrades from an archive automatically.
 const AUTOMATIC: i32 = 101;
-/// With fewer packages than this their versions tell nothing.
+/// Minimum number of packages needed to infer a release upgrade from their versions.
 const ENOUGH: usize = 50;
-/// One package in so many is of another release: a stable one changes far fewer in all its life.
+/// A release upgrade is assumed if one in this many packages has a different upstream version. A
+/// stable release changes far fewer in its whole lifetime.
 const MANY: usize = 4;
 
-/// An archive as apt knows it.
+/// An archive in apt's sources, with its version and pin priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Source {
-    /// What it says of itself.
+    /// The fields of the archive's Release file.
     pub release: Release,
     /// `v`: Version (`12.4`); testing and unstable have none.
     pub version: String,
-    /// What apt gives its versions.
+    /// The pin priority that apt gives to versions from this archive.
     pub priority: i32,
 }
 
-/// What the executor remembers. Durable.
+/// The distribution releases that this machine uses, and any unfinished upgrade. The executor
+/// stores this on disk between checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
     schema: u32,
     /// The codename in os-release.
     codename: String,
-    /// os-release had no version: testing or unstable, which is another release by and by.
+    /// os-release had no `VERSION_ID`, as on Debian testing or unstable, where a change of codename
+    /// is normal.
     #[serde(default)]
-    rolls: bool,
-    /// The releases of the distribution that packages came from.
+    #[serde(rename = "rolls")] rolls: bool,
+    /// Codenames of the distribution releases that packages came from.
     releases: BTreeSet<String>,
-    /// What is under way since.
+    /// The release upgrade that has begun since the other fields were recorded.
     #[serde(default)]
     upgrade: Option<Upgrade>,
-    /// Who said last that an upgrade was done.
+    /// The last confirmation by an administrator that a release upgrade was done.
     #[serde(default)]
     confirmed: Option<Confirmed>,
 }
 
-/// An upgrade that was begun, and that nobody has said to be done.
+/// An upgrade to another distribution release that has begun and is not confirmed as done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// The release that was there; empty when nobody has seen it.
+    /// Codename of the old release. Empty if lockkeeper never saw it.
     pub from: String,
-    /// Those that take its place, mostly one.
+    /// Codenames of the new releases, usually just one.
     pub to: BTreeSet<String>,
-    /// The codename that os-release had; empty when nobody has seen it.
+    /// The codename in os-release before the upgrade. Empty if lockkeeper never saw it.
     #[serde(default)]
-    pub home: String,
-    /// No source has the release that runs here any more, and nothing is upgraded yet.
+    #[serde(rename = "home")] pub home: String,
+    /// No source offers the running release any more, but the upgrade itself has not started.
     #[serde(default)]
     pub stranded: bool,
 }
@@ -72,26 +76,28 @@ struct Confirmed {
     at: Timestamp,
 }
 
-/// Of how many installed packages the archives of the new release have which version.
+/// Counts of installed packages, by how their versions compare with the archives of the new
+/// release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ages {
-    /// The one that is installed.
+    /// Number of packages whose installed version is in the new release's archives.
     pub current: usize,
-    /// Only a newer one.
+    /// Number of packages for which the new release's archives have only a newer version.
     pub older: usize,
-    /// Among those: another one of the program itself, not only of its package.
+    /// Number of `older` packages whose upstream version differs, not just their packaging
+    /// revision.
     pub outdated: usize,
 }
 
 impl Ages {
-    /// Counts a package that has a newer version there.
+    /// Counts a package that is older than its version in the new release.
     pub fn add_older(&mut self, installed: &str, newer: &str) {
         self.older += 1;
         self.outdated += usize::from(program(installed) != program(newer));
     }
 }
 
-/// `1:9.18.28+dfsg-1~deb12u2` → `9.18.28`
+/// Extracts the upstream version: `1:9.18.28+dfsg-1~deb12u2` → `9.18.28`.
 fn program(version: &str) -> &str {
     let version = version.split_once(':').map_or(version, |(_, rest)| rest);
     let upstream = version.rsplit_once('-').map_or(version, |(upstream, _)| upstream);
@@ -99,29 +105,30 @@ fn program(version: &str) -> &str {
     upstream.split("ubuntu").next().unwrap_or(upstream)
 }
 
-/// `bookworm-security` → `bookworm`
+/// Strips the suffix from a codename: `bookworm-security` → `bookworm`.
 fn plain(codename: &str) -> &str {
     codename.split(['-', '/']).next().unwrap_or(codename)
 }
 
-/// `12.4` → 12, 4
+/// Splits a release version into its numbers: `12.4` → `[12, 4]`.
 fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|part| part.split('-').next()?.parse().ok()).collect()
 }
 
-/// What os-release and the sources say, beside what is remembered.
+/// A comparison of the current os-release and apt sources with the stored [`ReleaseState`].
 #[derive(Debug)]
 pub struct Look {
     before: Option<Memory>,
     now: Memory,
-    /// The releases in question; none when everything is as it was.
+    /// The releases that the machine may be upgrading to. Empty if nothing has changed.
     to: BTreeSet<String>,
-    /// They were not there before. Otherwise only the packages can tell.
+    /// The releases in `to` have newly appeared. If false, only the installed versions can reveal
+    /// an upgrade.
     is_news: bool,
 }
 
 impl Look {
-    /// Compares.
+    /// Compares the stored state `before` with the current distribution and sources.
     #[must_use]
     pub fn new(before: Option<Memory>, distribution: &Distribution, sources: &[Source]) -> Self {
         let codename = plain(&distribution.codename).to_owned();
@@ -149,7 +156,8 @@ impl Look {
             let same = |other: &Source| release(other) == release(source);
             let known =
                 |other: &Source| is_known(other) && other.release.origin == source.release.origin;
-            // Who gives another release less priority than his own wants some packages of it.
+            // A release with a lower priority than the current one is a source for single packages,
+            // not an upgrade target.
             best(&same) >= best(&known).max(Some(AUTOMATIC))
                 && !(at_home && distribution.is_newer_than(source))
         };
@@ -183,19 +191,21 @@ impl Look {
         Self { before, now, to, is_news }
     }
 
-    /// The releases that the installed packages have to be compared with; `None` when that is not needed.
+    /// Returns the releases that the installed packages must be compared with, or `None` if no
+    /// comparison is needed.
     #[must_use]
     pub fn in_question(&self) -> Option<&BTreeSet<String>> {
         (!self.to.is_empty()).then_some(&self.to)
     }
 
-    /// What is to be remembered now. `ages`: by the releases [in question](Self::in_question);
-    /// `unfinished`: dpkg has something left to do.
+    /// Decides whether a release upgrade is in progress, and returns the state to store. `counts`
+    /// compares the installed packages with the [possible targets](Self::possible_targets).
+    /// `unfinished` means that dpkg has work left to do.
     #[must_use]
     pub fn judge(self, ages: Ages, unfinished: bool) -> Memory {
         let Self { before, now, to, is_news } = self;
         let under_way = if is_news {
-            // Where nothing is left of the old release there is nothing to wait for.
+            // The upgrade is complete once no package of the old release is left.
             ages.current == 0 || ages.older > 0 || unfinished
         } else {
             !to.is_empty()
@@ -211,7 +221,7 @@ impl Look {
             None if is_news => now.codename.clone(),
             None => String::new(),
         };
-        // A distribution that is made from another one has a codename of its own.
+        // A derivative's codename differs from that of the base release that is being replaced.
         let known = before.as_ref().map(|memory| &memory.releases).filter(|it| !it.contains(&home));
         let gone = known.and_then(|known| known.difference(&now.releases).next());
         let from = gone.unwrap_or(&home).clone();
@@ -219,7 +229,8 @@ impl Look {
         let upgrade = Some(Upgrade { from, to, home, stranded });
         match before {
             Some(memory) => Memory { upgrade, ..memory },
-            // What it was before is not known, and must not be taken for known the next time.
+            // The old release is unknown. Store no releases, or the next check would take the new
+            // one for the old.
             None if is_news => Memory { releases: BTreeSet::new(), upgrade, ..now },
             None => Memory { codename: String::new(), releases: BTreeSet::new(), upgrade, ..now },
         }
@@ -229,39 +240,39 @@ impl Look {
 /// Why an upgrade cannot be confirmed as done.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfirmError {
-    /// No upgrade to this release is under way.
+    /// No upgrade to this release is in progress.
     #[error("no upgrade to {0} is known")]
     Unknown(String),
-    /// Only the sources have changed.
+    /// The sources name the new release, but os-release still names the old one.
     #[error(
-        "this machine still is {from} (/etc/os-release): upgrade it to {to} first, or name {from} in \
-         the sources again"
+        "this machine still runs {from} (/etc/os-release): upgrade it to {to} first, or change the sources back to {from}"
     )]
     NotBegun {
-        /// The release that runs.
+        /// Codename of the running release.
         from: String,
-        /// The release that was to be confirmed.
+        /// Codename of the release that the administrator tried to confirm.
         to: String,
     },
 }
 
 impl Memory {
-    /// The upgrade that is under way.
+    /// Returns the release upgrade that is in progress, if any.
     #[must_use]
     pub fn upgrade(&self) -> Option<&Upgrade> {
         self.upgrade.as_ref()
     }
 
-    /// The releases that are this machine's own.
+    /// Returns the codenames of the releases that this machine uses.
     #[must_use]
     pub fn releases(&self) -> &BTreeSet<String> {
         &self.releases
     }
 
-    /// Somebody says that the upgrade to a release is done; whether that is news.
+    /// Records an administrator's confirmation that the upgrade to `release` is done. Returns
+    /// `false` if the machine already uses that release.
     ///
     /// # Errors
-    /// When there is none, or it has not even begun.
+    /// If there is no upgrade to `release`, or only the sources have changed so far.
     pub fn confirm(
         &mut self,
         release: &str,
@@ -290,13 +301,14 @@ impl Memory {
 }
 
 impl Upgrade {
-    /// Is it an archive of the new release, the distribution's or one that somebody else makes for it?
+    /// Returns whether `release` is an archive for the new release, from the distribution or from a
+    /// third party.
     #[must_use]
     pub fn brings(&self, release: &Release) -> bool {
         [&release.codename, &release.suite].iter().any(|name| self.to.contains(plain(name)))
     }
 
-    /// Why nothing of it is installed.
+    /// Returns the reason for keeping back packages of the new release.
     #[must_use]
     pub fn objection(&self) -> Objection {
         let Self { from, to, stranded, .. } = self;
@@ -305,14 +317,15 @@ impl Upgrade {
         let to = to.join(" and ");
         let text = if *stranded {
             format!(
-                "the sources name {to} and no longer {from}, which runs here: no update comes any more, \
-                 not even for security; upgrade the machine and say so ({confirm}), or name {from} again"
+                "the sources name {to} and no longer {from}, which this machine runs, so it gets no updates, \
+                    not even security updates: upgrade the machine and confirm that with {confirm}, or change the \
+                    sources back to {from}"
             )
         } else {
             let from = if from.is_empty() { String::new() } else { format!(" from {from}") };
             format!(
-                "this machine is in the middle of an upgrade{from} to {to}: nothing of {to} is installed \
-                 until somebody says that it is done ({confirm})"
+                "this machine is in the middle of an upgrade{from} to {to}: no packages from {to} are \
+                    installed until an administrator confirms that the upgrade is done ({confirm})"
             )
         };
         Objection::new(Code::NewRelease, text)
@@ -320,20 +333,21 @@ impl Upgrade {
 }
 
 impl Distribution {
-    /// Is it an archive of the distribution itself, or of one that it is made from?
+    /// Returns whether `release` is an archive of this distribution or of one that it derives from.
     fn is_base(&self, release: &Release) -> bool {
         let same = |name: &str| name.eq_ignore_ascii_case(&release.origin);
         !release.origin.is_empty() && (same(&self.id) || self.like.split_whitespace().any(same))
     }
 
-    /// The release that an archive should be of, if os-release says so.
+    /// Returns the codename that the archive `release` should have according to os-release, if that
+    /// is known.
     fn expects<'a>(&'a self, release: &Release, home: &'a str) -> Option<&'a str> {
         let own = self.id.eq_ignore_ascii_case(&release.origin);
         Some(if own { home } else { plain(&self.base) }).filter(|name| !name.is_empty())
     }
 
-    /// Is it an archive of an earlier release of this very distribution? One that was forgotten in the
-    /// sources does no harm.
+    /// Returns whether `source` is an archive of an earlier release of this same distribution. Such
+    /// a leftover in the sources is harmless.
     fn is_newer_than(&self, source: &Source) -> bool {
         let (own, other) = (numbers(&self.version), numbers(&source.version));
         let is_own = self.id.eq_ignore_ascii_case(&source.release.origin);

@@ -1,3 +1,5 @@
+//! Tests the detection and confirmation of upgrades to another distribution release.
+
 use super::*;
 
 const BOOKWORM: &str = "ID=debian\nVERSION_ID=\"12\"\nVERSION_CODENAME=bookworm\n";
@@ -17,13 +19,14 @@ const DEBIAN_12: &str = "Debian bookworm 12.4 500, Debian bookworm-security 12 5
                          Debian bookworm-updates 12-updates 500";
 const DEBIAN_13: &str = "Debian trixie 13.0 500, Debian trixie-security 13 500";
 
-/// What a stable system is like that was not updated for long.
+/// Version counts of a stable system that has not been updated for a long time.
 const NEGLECTED: Ages = Ages { current: 300, older: 150, outdated: 40 };
-/// After the first step of an upgrade.
+/// Version counts after the first step of a release upgrade.
 const HALF: Ages = Ages { current: 220, older: 230, outdated: 180 };
 const WHOLE: Ages = Ages { current: 450, older: 0, outdated: 0 };
 
-/// `ORIGIN CODENAME VERSION PRIORITY`, with `-` for nothing.
+/// Parses comma-separated archives of the form `ORIGIN CODENAME VERSION PRIORITY`. `-` stands for
+/// an empty field.
 fn sources(text: &str) -> Vec<Source> {
     let source = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -70,15 +73,15 @@ fn another_release_in_place_of_the_known_one_is_an_upgrade_and_ordinary_things_a
     for (name, (os, archives), (new_os, new_archives), expected) in [
         ("nothing changes", (BOOKWORM, DEBIAN_12), (BOOKWORM, DEBIAN_12), ""),
         ("a point release", (BOOKWORM, DEBIAN_12), (BOOKWORM, "Debian bookworm 12.9 500"), ""),
-        ("other archives come", (BOOKWORM, DEBIAN_12), (BOOKWORM, &more), ""),
+        ("third-party archives are added", (BOOKWORM, DEBIAN_12), (BOOKWORM, &more), ""),
         ("the sources were changed", (BOOKWORM, DEBIAN_12), (BOOKWORM, DEBIAN_13), "trixie"),
         ("the first step was done", (BOOKWORM, DEBIAN_12), (TRIXIE, DEBIAN_13), "trixie"),
         ("new sources beside the old", (BOOKWORM, DEBIAN_12), (BOOKWORM, &both), "trixie"),
-        ("and the first step", (BOOKWORM, DEBIAN_12), (TRIXIE, &both), "trixie"),
+        ("both sources, first step done", (BOOKWORM, DEBIAN_12), (TRIXIE, &both), "trixie"),
         ("the sources were changed back", (BOOKWORM, DEBIAN_12), (TRIXIE, DEBIAN_12), "trixie"),
-        ("some packages of another one", (BOOKWORM, DEBIAN_12), (BOOKWORM, &pinned), ""),
+        ("another release at low priority", (BOOKWORM, DEBIAN_12), (BOOKWORM, &pinned), ""),
         ("a preferred release", (BOOKWORM, DEBIAN_12), (BOOKWORM, preferred), ""),
-        ("they become all", (BOOKWORM, &pinned), (BOOKWORM, DEBIAN_13), "trixie"),
+        ("the pinned release takes over", (BOOKWORM, &pinned), (BOOKWORM, DEBIAN_13), "trixie"),
         ("an old source comes back", (TRIXIE, DEBIAN_13), (TRIXIE, &both), ""),
         ("no archive for a while", (BOOKWORM, DEBIAN_12), (BOOKWORM, ""), ""),
         ("unstable", (FORKY, sid), (DUKE, sid), ""),
@@ -87,10 +90,10 @@ fn another_release_in_place_of_the_known_one_is_an_upgrade_and_ordinary_things_a
         ("Ubuntu", (JAMMY, &jammy), (JAMMY, &jammy), ""),
         ("the next Ubuntu", (JAMMY, &jammy), (NOBLE, &noble), "noble"),
         ("a derivative", (MINT, mint), (MINT, mint), ""),
-        ("its base is upgraded", (MINT, mint), (MINT, "Ubuntu plucky 25.04 500"), "plucky"),
-        ("beside its own", (MINT, mint), (MINT, &mint.replace("noble", "plucky")), "plucky"),
-        ("one that says nothing of its base", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_12), ""),
-        ("and is upgraded", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_13), "trixie"),
+        ("a derivative's base is upgraded", (MINT, mint), (MINT, "Ubuntu plucky 25.04 500"), "plucky"),
+        ("new base, same own archive", (MINT, mint), (MINT, &mint.replace("noble", "plucky")), "plucky"),
+        ("a derivative with unknown base", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_12), ""),
+        ("the unknown base is upgraded", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_13), "trixie"),
     ] {
         let before = look(None, os, archives, NEGLECTED);
         assert_eq!(to(&before), "", "{name}: at first");
@@ -134,7 +137,7 @@ fn an_upgrade_is_over_when_nothing_is_left_of_it_or_somebody_says_so() {
     let stable = look(None, BOOKWORM, DEBIAN_12, NEGLECTED);
     let mut begun = look(Some(stable.clone()), BOOKWORM, DEBIAN_13, HALF);
     let refused = begun.confirm("trixie", "anna", at, &parse(BOOKWORM)).unwrap_err().to_string();
-    assert!(refused.starts_with("this machine still is bookworm"), "{refused}");
+    assert!(refused.starts_with("this machine still runs bookworm"), "{refused}");
     let text = begun.upgrade().unwrap().objection().text;
     assert!(text.starts_with("the sources name trixie and no longer bookworm"), "{text}");
 
@@ -155,13 +158,14 @@ fn an_upgrade_is_over_when_nothing_is_left_of_it_or_somebody_says_so() {
     let after = look(Some(half), TRIXIE, DEBIAN_13, HALF);
     assert_eq!(to(&after), "");
     assert_eq!(after.confirmed.map(|said| said.by), Some("anna".to_owned()));
-    // The release of what it is made from, by that name, where os-release has another.
+    // A derivative's upgrade is confirmed by the base release's codename, although os-release has a
+    // different one.
     let derived = look(None, DERIVED, DEBIAN_12, NEGLECTED);
     let mut derived = look(Some(derived), DERIVED, DEBIAN_13, HALF);
     let upgrade = derived.upgrade().unwrap();
     assert_eq!((upgrade.from.as_str(), upgrade.home.as_str()), ("bookworm", "seven"));
     assert_eq!(derived.confirm("trixie", "anna", at, &parse(DERIVED)), Ok(true));
-    // What an earlier version wrote is read by a later one.
+    // State that an earlier version of lockkeeper wrote is still readable.
     let old = r#"{"schema": 1, "codename": "bookworm", "releases": ["bookworm"]}"#;
     let old: Memory = serde_json::from_str(old).unwrap();
     assert_eq!(to(&look(Some(old), BOOKWORM, DEBIAN_13, HALF)), "trixie");
