@@ -1,4 +1,6 @@
-//! What others do to the packages of a system, and what was left half done.
+//! Describes the state of the package database: whether a package manager is running, which
+//! packages are half installed, and when the last change was. The executor checks this before it
+//! disturbs or reboots the node.
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
@@ -7,40 +9,43 @@ use super::{
     locks::{self, LockHolder},
 };
 
-/// The packages of a system at one moment.
+/// The state of a system's package database at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
-    /// Who holds which lock, if somebody does: the rest is not worth looking at then.
+    /// The process that holds a package manager lock, as a sentence. While one does, the other
+    /// fields are not meaningful.
     pub at_work: Option<String>,
-    /// What was begun and not finished.
+    /// Packages whose installation or removal was started but not finished.
     pub broken: Vec<Broken>,
-    /// A package manager was cut off before it had written down what it had done.
+    /// A package manager was interrupted before it had recorded its changes in the database.
     pub interrupted: bool,
-    /// The last change of any package.
+    /// The most recent change to any package.
     pub changed: Option<Changed>,
 }
 
-/// A package that is neither whole nor gone.
+/// A package that is neither completely installed nor completely removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// `lab-a 2.0 is half-configured`
+    /// A sentence about the package's state: `lab-a 2.0 is half-configured`.
     pub text: String,
-    /// It has files that the machine starts from: a kernel without its initrd.
+    /// The package has files that the machine boots from, such as a kernel that may lack its
+    /// initrd.
     pub starts: bool,
 }
 
-/// When the package manager's record was written.
+/// Identifies the most recent write to the package database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// Seconds since 1970.
+    /// Modification time, in seconds since the Unix epoch.
     pub at: i64,
-    /// Another one after each change.
+    /// An opaque value that differs after every change to the database.
     pub mark: String,
 }
 
 impl Changed {
-    /// That of files and folders of which one is written with each change: whoever is cut off may have
-    /// come to the journal alone.
+    /// Derives the last change from the metadata of `records`, files and directories of which every
+    /// change writes at least one. Several are needed because an interrupted package manager may
+    /// have written only its journal.
     #[must_use]
     pub fn of(records: &[PathBuf]) -> Option<Self> {
         let written: Vec<_> = records.iter().filter_map(|path| fs::metadata(path).ok()).collect();
@@ -51,10 +56,7 @@ impl Changed {
     }
 }
 
-/// Who holds one of these locks.
-///
-/// # Errors
-/// When that cannot be determined.
+/// Returns the process that holds any of the lock files `paths`.
 pub(crate) fn at_work<const N: usize>(
     paths: [PathBuf; N],
 ) -> Result<Option<LockHolder>, PackageError> {

@@ -8,7 +8,7 @@ use lockkeeper_host::{layout::Layout, os_release::distribution};
 
 use crate::{apt, dnf, error::PackageError};
 
-/// Where rpm may keep its database, in each of its formats (`%_dbpath`, `%_db_backend`).
+/// The possible locations of rpm's database, for each of its formats (`%_dbpath`, `%_db_backend`).
 const RPM_DATABASES: [&str; 6] = [
     "usr/lib/sysimage/rpm/rpmdb.sqlite",
     "usr/lib/sysimage/rpm/Packages.db",
@@ -21,14 +21,13 @@ const RPM_DATABASES: [&str; 6] = [
 /// The kind of database that lists a system's packages.
 #[derive(Clone, Copy, Debug)]
 pub enum Database {
-    /// dpkg's.
     Dpkg,
-    /// rpm's.
     Rpm,
 }
 
 impl Database {
-    /// The database of a system. An error if it has none, or two and it is unclear which counts.
+    /// Detects the package database of a system. Fails if there is none, or if there are two and
+    /// the distribution is neither like Debian nor like Fedora.
     pub fn of(layout: &Layout) -> Result<Self, PackageError> {
         let dpkg = layout.at("var/lib/dpkg/status").exists();
         let rpm = RPM_DATABASES.iter().any(|path| layout.at(path).exists());
@@ -36,16 +35,17 @@ impl Database {
             (true, false) => Ok(Self::Dpkg),
             (false, true) => Ok(Self::Rpm),
             (false, false) => {
-                Err(PackageError::NoManager("neither dpkg's status nor an rpm database"))
+                Err(PackageError::NoManager("neither a dpkg status file nor an rpm database"))
             }
-            // Either can be installed beside the other, to look into the other's packages.
+            // dpkg and rpm can be installed side by side, to inspect the other format's packages.
             (true, true) if distribution(layout).is_like("debian") => Ok(Self::Dpkg),
             (true, true) if distribution(layout).is_like("fedora") => Ok(Self::Rpm),
-            (true, true) => Err(PackageError::NoManager("dpkg's status beside an rpm database")),
+            (true, true) => Err(PackageError::NoManager("both a dpkg status file and an rpm database")),
         }
     }
 
-    /// The version of everything installed, by `name:arch`. An error if a package is broken.
+    /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
+    /// broken.
     pub async fn installed(
         self,
         layout: &Layout,
@@ -56,7 +56,7 @@ impl Database {
         }
     }
 
-    /// Whether `version` is newer than `than`.
+    /// Returns whether `version` is newer than `than` in this database's version order.
     #[must_use]
     pub fn is_newer(self, version: &str, than: &str) -> bool {
         match self {

@@ -1,4 +1,5 @@
-//! Files and folders of a stage, synced; and durable removal.
+//! File system helpers for staging: synced writes, directory creation, removal and hashing, with
+//! errors as [`PackageError`].
 
 use std::{
     fs::{self, File},
@@ -11,12 +12,13 @@ use lockkeeper_host::digest;
 
 use super::PackageError;
 
-/// Writes a file and syncs it; readable by everybody (apt's sandbox reads it as `_apt`).
+/// Writes and syncs a world-readable file. apt's sandbox must be able to read it as the user
+/// `_apt`.
 pub fn write(path: &Path, text: &str) -> Result<(), PackageError> {
     write_as(path, text, 0o644)
 }
 
-/// Writes a file and syncs it, for root alone; another one that is there is replaced.
+/// Writes and syncs a file that only root can read, replacing any existing file.
 pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PackageError> {
     remove(path)?;
     write_as(path, text, 0o600)
@@ -33,12 +35,12 @@ fn write_as(path: &Path, text: &str, mode: u32) -> Result<(), PackageError> {
     write().map_err(PackageError::io("write", path))
 }
 
-/// Syncs a file or a folder.
+/// Syncs a file or directory to disk.
 pub fn sync(path: &Path) -> Result<(), PackageError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(PackageError::io("sync", path))
 }
 
-/// Makes a folder (and those above it) that others may enter.
+/// Creates a directory with mode 0755, and any missing parents.
 pub fn folder(path: &Path) -> Result<(), PackageError> {
     fs::create_dir_all(path)
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
@@ -51,7 +53,7 @@ pub(crate) fn fresh_private_directory(path: &Path) -> Result<(), PackageError> {
     fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
 }
 
-/// An empty folder in place of whatever was there.
+/// Replaces `path` with an empty directory.
 pub(crate) fn fresh_folder(path: &Path) -> Result<(), PackageError> {
     remove(path)?;
     folder(path)
@@ -75,7 +77,7 @@ pub(crate) fn link_files(
     Ok(())
 }
 
-/// Removes a file or a folder with all it holds; it need not exist.
+/// Removes a file, or a directory with its contents. A missing path is not an error.
 pub fn remove(path: &Path) -> Result<(), PackageError> {
     let removed = match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
@@ -90,7 +92,7 @@ pub fn remove(path: &Path) -> Result<(), PackageError> {
     }
 }
 
-/// SHA-256 (lower-case hex) and size of a file.
+/// Returns the SHA-256 (lower-case hex) and the size of a file.
 pub fn digest(path: &Path) -> io::Result<(String, u64)> {
     let mut size = 0;
     let sha256 = digest::sha256(&mut File::open(path)?, |block| {
@@ -111,7 +113,7 @@ mod tests {
         fs::write(&path, vec![b'a'; 100_000]).unwrap();
         let (sha256, size) = digest(&path).unwrap();
         assert_eq!(size, 100_000);
-        // from sha256sum(1)
+        // The expected value comes from sha256sum(1).
         assert_eq!(sha256, "6d1cf22d7cc09b085dfc25ee1a1f3ae0265804c607bc2074ad253bcc82fd81ee");
     }
 

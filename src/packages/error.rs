@@ -1,4 +1,4 @@
-//! What can go wrong with packages.
+//! Defines [`PackageError`], the error type of all package operations.
 
 use std::{io, path::PathBuf};
 
@@ -7,121 +7,114 @@ use lockkeeper_host::{command::CommandError, forgets::Volatile, state_file::Stat
 
 use super::{lack::Lack, snapshot::SnapshotError};
 
-/// A step with packages that could not be done.
+/// An error while checking for, staging, installing or rolling back packages.
 #[derive(Debug, thiserror::Error)]
 pub enum PackageError {
-    /// A source cannot be read, or is not to be trusted.
+    /// A package source cannot be read, or is not trusted.
     #[error("the package lists cannot be refreshed: {0}")]
     Sources(String),
-    /// apt or dpkg said no.
+    /// An operation failed with an error message, usually from the package manager.
     #[error("{doing}: {said}")]
     Said {
-        /// What was being done.
+        /// The operation that failed, such as `downloading`.
         doing: &'static str,
-        /// What it said, short.
+        /// A short form of the error message.
         said: String,
     },
-    /// A program printed something we do not understand; to guess would be worse.
-    #[error("{program} printed a line that makes no sense here: {line}")]
+    /// A program printed a line that cannot be parsed. Failing is safer than guessing its meaning.
+    #[error("cannot parse this line in the output of {program}: {line}")]
     Output {
-        /// Which.
         program: &'static str,
-        /// The line.
         line: String,
     },
     /// A source gives no SHA-256 for a package.
     #[error("no source gives a SHA-256 for {package}")]
     NoDigest {
-        /// Which.
         package: String,
     },
-    /// It cannot be determined what to ask for packages.
-    #[error("it cannot be determined which package manager looks after this system: it has {0}")]
+    /// The system has no package database, or has two and it is unclear which one is in use.
+    #[error("cannot determine this system's package manager: it has {0}")]
     NoManager(&'static str),
-    /// Nothing that is installed would last.
+    /// The root file system is kept in memory, so installed packages would not survive a reboot.
     #[error(transparent)]
     Forgets(Volatile),
-    /// No such plan here.
-    #[error("plan {} is not known here (any more); check again", .0.short())]
+    /// No plan with this id is stored on this machine.
+    #[error("plan {} is unknown here, or has been removed; check for updates again", .0.short())]
     NoPlan(PlanId),
-    /// A plan's files are not what they should be.
+    /// A plan's staged files are missing or fail verification.
     #[error("the stage of plan {} is damaged: {why}", .id.short())]
     Damaged {
-        /// Which.
         id: PlanId,
-        /// What is wrong with it.
         why: String,
     },
-    /// The stage would not install what the plan says.
-    #[error("the stage would not give exactly plan {}: {why}", .id.short())]
+    /// Installing the staged packages would not give exactly the planned changes.
+    #[error("the staged packages would not install exactly plan {}: {why}", .id.short())]
     Differs {
-        /// Which.
         id: PlanId,
-        /// The difference.
+        /// How the simulated installation differs from the plan.
         why: String,
     },
-    /// The plan could not be undone, and such plans are not wanted.
+    /// The plan could not be rolled back completely, and `packages.without_way_back` refuses such
+    /// plans.
     #[error(
-        "cannot roll back {packages}; \
-         packages.without_way_back = \"allow\" takes the update all the same"
+        "cannot roll back {packages}; set packages.without_way_back = \"allow\" to install the update anyway"
     )]
     NoWayBack {
-        /// Each package, its version and why it cannot be secured.
+        /// Each affected package with its version and the reason why it cannot be saved.
         packages: String,
     },
-    /// A snapshot of the root.
+    /// A snapshot of the root file system cannot be taken or restored.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// Nobody would take one.
+    /// Snapshots are configured, but this package manager does not support them.
     #[error("packages.snapshot is not possible with this system's package manager")]
     NoSnapshots,
-    /// Nobody knows the rollback of them.
+    /// Removals are allowed in the configuration, but cannot be rolled back with this package
+    /// manager.
     #[error(
         "packages.removals = \"allow\" is not possible with this system's package manager: remove it"
     )]
     NoRemovals,
-    /// The plan is being applied; its stage is not to be touched.
+    /// The plan is being applied, so its stage must not be changed.
     #[error("plan {} is being applied", .0.short())]
     Busy(PlanId),
-    /// A file system is too small for the plan.
+    /// A file system has too little free space for the plan.
     #[error("{lack}{}", and(.remedies))]
     Space {
-        /// Which, and by how much.
+        /// The affected file system, and how much it is short of.
         lack: Lack,
-        /// What would make room.
+        /// Suggestions for freeing space.
         remedies: Vec<String>,
     },
-    /// A file system ran full on the way.
+    /// A file system filled up during the operation.
     #[error("the file system {mount} is full")]
     Full {
-        /// Where it is mounted.
+        /// The mount point of the full file system.
         mount: PathBuf,
     },
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// `read`, `write`, `remove`, …
+        /// The operation that failed, such as `read`, `write` or `remove`.
         what: &'static str,
-        /// The file or folder.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// One of our documents.
+    /// One of lockkeeper's state files cannot be read or written.
     #[error(transparent)]
     Document(#[from] StateFileError),
-    /// A program could not be run, or said no.
+    /// A program could not be started, or exited with an error.
     #[error(transparent)]
     Command(#[from] CommandError),
 }
 
-/// Each behind a semicolon.
+/// Formats `remedies` for appending to a message, each preceded by a semicolon.
 pub(crate) fn and(remedies: &[String]) -> String {
     remedies.iter().flat_map(|remedy| ["; ", remedy]).collect()
 }
 
 impl PackageError {
-    /// A stable machine word.
+    /// Returns a stable, machine-readable code for the error.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -145,7 +138,8 @@ impl PackageError {
         }
     }
 
-    /// An I/O error with its context; for `map_err`. A full file system gets its own name.
+    /// Returns a closure for `map_err` that adds the operation and path to an I/O error. A full
+    /// file system is reported as [`Self::Full`].
     pub(crate) fn io(
         what: &'static str,
         path: impl Into<PathBuf>,

@@ -1,4 +1,4 @@
-//! Where paths lie, and how much room there is.
+//! Checks whether the file systems that an update writes to have enough free space and inodes.
 
 use std::{
     fs,
@@ -14,7 +14,8 @@ use super::{
     lack::{Lack, Scarce},
 };
 
-/// What must be free where a path lies.
+/// An amount of space and a number of inodes on the file system that contains a path. Usually the
+/// amount that must be free.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Need {
     path: PathBuf,
@@ -22,31 +23,31 @@ pub(crate) struct Need {
     files: u64,
 }
 
-/// What is kept free of a large need; of a small one it is a tenth.
+/// Upper limit of the safety margin, which is otherwise a tenth of the required bytes.
 const MOST_TO_SPARE: u64 = 64 << 20;
 
 impl Need {
-    /// With something to spare.
+    /// Creates a requirement for `bytes` at `path`, plus a safety margin.
     #[must_use]
     pub fn new(path: PathBuf, bytes: u64) -> Self {
         let spare = (bytes / 10).min(MOST_TO_SPARE);
         Self { path, bytes: bytes.saturating_add(spare), files: 0 }
     }
 
-    /// And room for so many files.
+    /// Sets the number of inodes that must be free.
     #[must_use]
     pub(crate) fn with_files(self, files: u64) -> Self {
         Self { files, ..self }
     }
 
-    /// Both, where the first lies.
+    /// Adds the bytes and inodes of `other`, and keeps this requirement's path.
     #[must_use]
     pub fn and(self, other: &Self) -> Self {
         let (bytes, files) = (self.bytes + other.bytes, self.files + other.files);
         Self { bytes, files, ..self }
     }
 
-    /// The same without `part`.
+    /// Subtracts the bytes and inodes of `part`, stopping at zero.
     #[must_use]
     pub fn without(self, part: &Self) -> Self {
         let (bytes, files) =
@@ -54,31 +55,28 @@ impl Need {
         Self { bytes, files, ..self }
     }
 
-    /// Where.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// How many bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many files.
     #[must_use]
     pub fn files(&self) -> u64 {
         self.files
     }
 }
 
-/// The first file system that has not what is needed on it.
+/// Returns the first file system that does not meet its requirements.
 pub fn lack(needs: Vec<Need>) -> Result<Option<Lack>, PackageError> {
     lack_beside(needs, &Need { path: PathBuf::new(), bytes: 0, files: 0 })
 }
 
-/// The same if this were free as well: `going` lies there and can be removed.
+/// Like [`find_shortage`], but counts `reclaimable` as free space on its file system.
 pub(crate) fn lack_beside(needs: Vec<Need>, going: &Need) -> Result<Option<Lack>, PackageError> {
     let device = |path: &Path| fs::metadata(existing(path)).map(|meta| meta.dev()).ok();
     let place = device(&going.path).filter(|_| going.bytes > 0);
@@ -99,7 +97,8 @@ pub(crate) fn lack_beside(needs: Vec<Need>, going: &Need) -> Result<Option<Lack>
     Ok(None)
 }
 
-/// What can be freed by removing a folder: what is linked from elsewhere, too, stays.
+/// Returns the space that removing a directory would free. Files with other hard links do not
+/// count.
 #[must_use]
 pub(crate) fn taken_by(folder: &Path) -> Need {
     let mut taken = Need { path: folder.to_owned(), bytes: 0, files: 0 };
@@ -120,13 +119,13 @@ pub(crate) fn taken_by(folder: &Path) -> Need {
 fn free(path: &Path) -> Result<Need, PackageError> {
     let path = existing(path);
     let stat = statvfs(path).map_err(|error| PackageError::io("examine", path)(error.into()))?;
-    // Some file systems make inodes as they need them, and say that they have none.
+    // File systems that allocate inodes on demand report a total of zero.
     let files = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     let bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
     Ok(Need { path: path.to_owned(), bytes, files })
 }
 
-/// Needs on one file system add up.
+/// Adds up the requirements that fall on the same file system.
 fn per_file_system(needs: Vec<Need>) -> Vec<Need> {
     let mut sums: Vec<(u64, Need)> = Vec::new();
     for need in needs {

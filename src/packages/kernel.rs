@@ -1,4 +1,5 @@
-//! Which kernel runs, and would the next boot run a newer one?
+//! Compares the running kernel with the installed ones, to decide whether a reboot would start a
+//! newer kernel.
 
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
@@ -7,33 +8,33 @@ use lockkeeper_host::{clock, layout::Layout};
 
 use super::apt::installed::Installed;
 
-/// The running kernel.
+/// The release, package version and boot time of the running kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Running {
-    /// `uname -r`.
+    /// The kernel release, as `uname -r` prints it.
     pub release: String,
-    /// Version of the package it came from, if it says.
+    /// Version of the package that the kernel came from, if the kernel reports it.
     pub package_version: Option<String>,
-    /// When this boot began, in seconds of the wall clock.
+    /// When this boot began, in seconds since the Unix epoch.
     pub booted: i64,
 }
 
-/// A kernel that is installed, with its file in /boot.
+/// An installed kernel package that has its image in /boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kernel {
-    /// The release it will call itself.
+    /// The release that `uname -r` will print when this kernel runs.
     pub release: String,
-    /// Version of its package.
+    /// Version of the kernel's package.
     pub package_version: String,
-    /// When its file was put there, in seconds of the wall clock.
+    /// When the kernel's image was written to /boot, in seconds since the Unix epoch.
     pub placed: i64,
 }
 
-/// What can be said of the running kernel, given the installed ones. `next`: the release that the boot
-/// loader will start, if that is known; then no other counts.
+/// Decides whether an installed kernel needs a reboot. `next` is the release that the boot loader
+/// will start, if known. If that kernel is in `installed`, no other kernel is considered.
 ///
-/// Only kernels that came *since this boot* count: one that was there before has been passed over by
-/// the boot loader, or by somebody at its menu; to reboot for it could go on for ever.
+/// Only kernels installed *since this boot* count. An earlier one was passed over by the boot
+/// loader, or by a person at its menu, so rebooting for it could loop forever.
 #[must_use]
 pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evidence {
     if let Some(next) = installed.iter().find(|kernel| Some(kernel.release.as_str()) == next) {
@@ -46,7 +47,7 @@ pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evi
     let same = installed.iter().filter(|kernel| own.is_some() && flavour(&kernel.release) == own);
     let Some(newest) = same.max_by(|a, b| deb_version::compare(&a.release, &b.release)) else {
         let why =
-            format!("kernels were installed, none of the running one's kind ({})", running.release);
+            format!("new kernels were installed, but none has the flavour of the running kernel ({})", running.release);
         return Evidence::Unknown { why };
     };
     if newest.placed < running.booted {
@@ -55,7 +56,7 @@ pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evi
     compare(running, newest)
 }
 
-/// One that came since this boot, against the running one.
+/// Compares a kernel that was installed since this boot with the running kernel.
 fn compare(running: &Running, next: &Kernel) -> Evidence {
     match deb_version::compare(&next.release, &running.release) {
         Ordering::Greater => {
@@ -67,7 +68,8 @@ fn compare(running: &Running, next: &Kernel) -> Evidence {
     }
 }
 
-/// The same release, put there since this boot: another build of it, or the same again?
+/// Decides whether a reinstalled kernel of the running release is a different build, which needs a
+/// reboot.
 fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
     match &running.package_version {
         Some(version) if *version == newest.package_version => Evidence::No,
@@ -79,7 +81,7 @@ fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
         .to_string()),
         None => Evidence::Unknown {
             why: format!(
-                "kernel {} was reinstalled; which build runs is not known",
+                "kernel {} was reinstalled, and the build of the running kernel is unknown",
                 newest.release
             ),
         },
@@ -90,13 +92,13 @@ fn yes(reason: String) -> Evidence {
     Evidence::Yes { reasons: vec![reason] }
 }
 
-/// `cloud-amd64` of `6.1.0-56-cloud-amd64`: what tells kernels for one machine apart from others.
+/// Extracts the flavour from a kernel release: `cloud-amd64` from `6.1.0-56-cloud-amd64`.
 fn flavour(release: &str) -> Option<&str> {
     let (version, mut rest) = release.split_once('-')?;
     if !version.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
-    // The ABI number, or rc1.
+    // Skip the ABI number, or a suffix such as `rc1`.
     while let Some((word, more)) = rest.split_once('-') {
         let digits = word.strip_prefix("rc").unwrap_or(word);
         if !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -107,8 +109,9 @@ fn flavour(release: &str) -> Option<&str> {
     (!rest.bytes().all(|b| b.is_ascii_digit())).then_some(rest)
 }
 
-/// The release in `linux-image-RELEASE`, `linux-image-unsigned-RELEASE`,
-/// `linux-image-RELEASE-unsigned`; meta packages have none.
+/// Extracts the kernel release from a package name: `linux-image-RELEASE`,
+/// `linux-image-unsigned-RELEASE` or `linux-image-RELEASE-unsigned`. Returns `None` for
+/// metapackages.
 #[must_use]
 pub fn release_of(package: &str) -> Option<&str> {
     let rest = package.strip_prefix("linux-image-")?;
@@ -117,8 +120,8 @@ pub fn release_of(package: &str) -> Option<&str> {
     rest.starts_with(|c: char| c.is_ascii_digit()).then_some(rest)
 }
 
-/// The package version in `uname -v` (Debian: `… Debian 6.1.192-2 (2026-11-16)`) or in
-/// `/proc/version_signature` (Ubuntu: `Ubuntu 6.8.0-51.52-generic 6.8.12`).
+/// Extracts the kernel's package version from `uname -v` (Debian: `… Debian 6.1.192-2
+/// (2026-11-16)`) or from `/proc/version_signature` (Ubuntu: `Ubuntu 6.8.0-51.52-generic 6.8.12`).
 fn package_version(uname_version: &str, signature: &str, release: &str) -> Option<String> {
     if let Some(rest) = signature.strip_prefix("Ubuntu ") {
         let word = rest.split(' ').next()?;
@@ -139,7 +142,7 @@ pub(super) fn running() -> Running {
     Running { release, package_version, booted: clock::wall().as_second() - up }
 }
 
-/// Installed kernels that have their file in /boot.
+/// Returns the completely installed kernels that have their image in /boot.
 pub(super) fn in_boot(layout: &Layout, packages: &[Installed]) -> Vec<Kernel> {
     let kernel = |package: &Installed| {
         let release = release_of(&package.name).filter(|_| package.is_complete())?;
@@ -153,14 +156,15 @@ pub(super) fn in_boot(layout: &Layout, packages: &[Installed]) -> Vec<Kernel> {
     packages.iter().filter_map(kernel).collect()
 }
 
-/// `uname -r`.
+/// Returns the release of the running kernel, as `uname -r` prints it.
 #[must_use]
 pub fn running_release() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-/// Is this the package of the kernel of that release, or of modules for it? Distributions name them as
-/// they like (`linux-main-modules-zfs-RELEASE`); what a kernel does without is not part of it.
+/// Returns whether `package` holds the image or modules of the kernel `release`. Distributions name
+/// module packages freely (`linux-main-modules-zfs-RELEASE`), so every package for the release
+/// counts, except those that a kernel can run without, such as headers.
 #[must_use]
 pub(crate) fn is_part_of(package: &str, release: &str) -> bool {
     let without = ["headers", "tools", "cloud-tools", "buildinfo", "perf", "doc"];
@@ -173,7 +177,7 @@ mod tests {
     use super::*;
     use crate::apt::installed;
 
-    /// What a real system of one release says of itself.
+    /// The running kernel and installed packages, as captured on a real system.
     struct Captured {
         running: Running,
         packages: Vec<Installed>,
@@ -181,7 +185,8 @@ mod tests {
 
     const BOOTED: i64 = 1000;
 
-    /// `uname`: `uname -r`, `uname -v`, and `/proc/version_signature`, a line each.
+    /// Parses a captured system. `uname` has three lines: `uname -r`, `uname -v` and
+    /// `/proc/version_signature`.
     fn captured(uname: &str, packages: &str) -> Captured {
         let mut lines = uname.lines();
         let mut next = || lines.next().unwrap_or_default().to_owned();
@@ -202,7 +207,7 @@ mod tests {
         };
     }
 
-    /// All kernels of the packages, put in /boot at `placed`.
+    /// Returns the captured system's kernels, as if all were written to /boot at the time `placed`.
     fn kernels(captured: &Captured, placed: i64) -> Vec<Kernel> {
         let kernel = |p: &Installed| {
             let release =
@@ -279,8 +284,9 @@ mod tests {
             assert_eq!(reasons(at(BOOTED + 1, next)), [expected]);
             assert_eq!(at(BOOTED - 1, next), Evidence::No);
         }
-        assert_eq!(at(BOOTED + 1, running), Evidence::No, "the newer one would not be started");
-        // One that no package has brought says nothing of the others.
+        assert_eq!(at(BOOTED + 1, running), Evidence::No, "the boot loader would not start the newer kernel");
+        // If the boot loader's next kernel belongs to no package, the installed kernels are
+        // compared as usual.
         let expected = format!("kernel {newer} is installed, {running} runs");
         assert_eq!(reasons(at(BOOTED + 1, "6.1.0-custom")), [expected]);
     }

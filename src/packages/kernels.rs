@@ -1,4 +1,6 @@
-//! What is remembered of kernels: those that worked here, and those whose removal was begun.
+//! Stores which kernels have worked on this machine, and which kernel packages are being removed.
+//! The cleanup of old kernels uses this to keep a working kernel and to resume after an
+//! interruption.
 
 use std::path::PathBuf;
 
@@ -10,21 +12,21 @@ use super::PackageError;
 
 const SCHEMA: u32 = 1;
 
-/// The document.
+/// The contents of `kernels.json`: known good kernels, and the progress of a kernel removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kernels {
     schema: u32,
-    /// Releases that this machine was healthy with, the newest first.
-    pub worked: Vec<String>,
-    /// Packages that are being removed, by the names that the package manager has for them.
+    /// Kernel releases with which this machine was healthy, the most recent first.
+    #[serde(rename = "worked")] pub worked: Vec<String>,
+    /// The kernel packages that are being removed, named as the package manager names them.
     #[serde(default)]
-    pub going: Vec<String>,
-    /// How often their removal was begun.
+    #[serde(rename = "going")] pub going: Vec<String>,
+    /// How often the removal of the old kernel packages has been started.
     #[serde(default)]
     pub tries: u32,
 }
 
-/// What is cut off again and again is left to the next update.
+/// A kernel removal that was interrupted this many times is left until the next update.
 const MOST_TRIES: u32 = 3;
 
 fn file(layout: &Layout) -> PathBuf {
@@ -32,30 +34,30 @@ fn file(layout: &Layout) -> PathBuf {
 }
 
 impl Kernels {
-    /// One that works, where nothing was known before.
+    /// Creates a history in which only the `running` kernel is known to be good.
     #[must_use]
     pub fn first(running: &str) -> Self {
         Self { schema: SCHEMA, worked: vec![running.to_owned()], going: Vec::new(), tries: 0 }
     }
 
-    /// This one works, too: what was cut off before may be tried again.
+    /// Records the `running` kernel as known good, and resets the count of removal attempts.
     #[must_use]
     pub fn with(&self, running: &str) -> Self {
         Self { worked: worked(&self.worked, running), tries: 0, ..self.clone() }
     }
 
-    /// Is a removal cut off, and to be gone on with?
+    /// Returns whether a kernel removal was interrupted and should be resumed.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         !self.going.is_empty() && self.tries < MOST_TRIES
     }
 
-    /// What is known, if anything is.
+    /// Loads the kernel history, or returns `None` if none is stored.
     pub fn load(layout: &Layout) -> Result<Option<Self>, PackageError> {
         Ok(state_file::read(&file(layout), SCHEMA)?)
     }
 
-    /// Writes it down, durably.
+    /// Writes the kernel history durably to disk.
     pub fn store(&self, layout: &Layout) -> Result<(), PackageError> {
         Ok(state_file::write(&file(layout), self)?)
     }

@@ -1,31 +1,28 @@
-//! What a file system lacks for an update: blocks or inodes.
+//! Describes a shortage of disk space or inodes that prevents an update.
 
 use std::{fmt, path::PathBuf};
 
-/// What a file system has too little of.
+/// The resource that a file system is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scarce {
-    /// Bytes.
     Bytes,
-    /// Inodes: each file takes one.
     Inodes,
 }
 
-/// A file system that is too small.
+/// A file system that has too few free bytes or inodes for an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lack {
-    /// Where it is mounted.
+    /// The file system's mount point.
     pub mount: PathBuf,
-    /// What of.
     pub of: Scarce,
-    /// How much is needed, of bytes with something to spare.
+    /// The required number of bytes or inodes. Bytes include a safety margin.
     pub need: u64,
-    /// How much is free.
+    /// The number of bytes or inodes that are free.
     pub free: u64,
 }
 
 impl Lack {
-    /// How much more is needed.
+    /// Returns how many more bytes or inodes must be freed.
     #[must_use]
     pub fn short(&self) -> u64 {
         self.need.saturating_sub(self.free)

@@ -46,25 +46,25 @@ pub mod snapshot;
 pub mod stage;
 pub mod way_back;
 
-/// What a package manager answers, some time.
+/// The boxed future that the async methods of [`PackageManager`] return.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
 
-/// What packages are chosen by.
+/// The configuration and external constraints that decide which updates a check selects.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// `[packages]`
+    /// The `[packages]` section of the configuration.
     pub packages: Packages,
-    /// The canary group that is followed, and what its nodes allow.
+    /// The canary group that this node follows, and the versions that the group has verified.
     pub canary: Option<(String, Ripe)>,
-    /// What the release channel allows, where one is followed.
+    /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<Allowed>,
 }
 
 impl Wanted {
-    /// The rules it makes on a system.
+    /// Builds the package selection rules for the system at `layout`.
     ///
     /// # Errors
-    /// When it is not known which archives are those of this distribution.
+    /// If the distribution's archives are unknown, or the list of faulty versions cannot be read.
     pub fn rules(&self, layout: &Layout) -> Result<Rules, PackageError> {
         let packages = &self.packages;
         let rules = Rules::of(&packages.origins, distribution(layout));
@@ -83,18 +83,19 @@ impl Wanted {
     }
 }
 
-/// This machine's distribution and architecture, as a release names them.
+/// Returns this machine's distribution and dpkg architecture, the terms in which a channel release
+/// names its target system.
 pub async fn this_system() -> Result<(Distribution, String), PackageError> {
     let arch = Command::new("dpkg").arg("--print-architecture").output().await?;
     Ok((this_distribution(), arch.trim().to_owned()))
 }
 
-/// What a check has found.
+/// The result of an update check: the plan to install, and the updates that are kept back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolved {
-    /// What to install; `None` when there is nothing.
+    /// The plan to install, or `None` if there is nothing to install.
     pub plan: Option<Plan>,
-    /// What has a newer version and is left as it is.
+    /// Packages that are not updated although a newer version is available.
     pub kept_back: Vec<KeptBack>,
 }
 
@@ -107,59 +108,64 @@ pub struct Leftovers {
     pub changed_since: Vec<String>,
 }
 
-/// The state in which a plan counts as healthy.
+/// The state that a plan's packages must be in to count as healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// It is installed.
+    /// All of the plan's packages are installed.
     Installed,
-    /// It is installed, or rolled back as a whole.
+    /// The plan is either completely installed or completely rolled back.
     InstalledOrUndone,
 }
 
-/// What is new in a package.
+/// The part of a package's changelog that an update adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
-    /// The entries of its changelog above the installed version.
+    /// The changelog entries that are newer than the installed version.
     pub text: String,
-    /// The most urgent of them, where entries have an urgency.
+    /// The highest urgency among the new changelog entries, if the format has urgencies.
     pub urgency: Option<String>,
 }
 
-/// A package manager, and the system it looks after. The protocol around it (which plan is staged,
-/// how often a transaction is begun, what its result is) is not its own.
+/// The operations that apt and dnf each implement for the system that they manage. The bookkeeping
+/// around them (which plan is staged, how often a transaction was attempted, and its result) is
+/// shared, and lives in [`plans`] and [`stage`].
 pub trait PackageManager: fmt::Debug + Send + Sync {
-    /// What should this node install? Refreshes private lists; nothing of the system's is changed.
+    /// Determines which updates this node should install. Refreshes lockkeeper's private package
+    /// lists and changes nothing else on the system.
     fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved>;
 
-    /// The CPU variants (`amd64v3`) whose packages the system takes, the preferred one first.
+    /// Returns the CPU variants (`amd64v3`) whose packages the system accepts, the preferred one
+    /// first.
     fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
         Box::pin(ready(Ok(Vec::new())))
     }
 
-    /// What people should know of the last check, beside its answer.
+    /// Returns warnings for the administrator from the last update check.
     fn notes(&self) -> Vec<Verdict> {
         Vec::new()
     }
 
-    /// Why a staged plan could not be begun, as far as that shows before.
+    /// Returns why an installation would be refused, as far as that can be detected in advance.
     fn against(&self) -> BoxFuture<'_, Option<Refusal>> {
         std::future::ready(None).boxed()
     }
 
-    /// Are the stage of a plan and the rollback of it as they were made?
+    /// Returns whether the plan's staged packages and its saved rollback are still intact.
     fn is_good<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool>;
 
-    /// Fills the stage of a plan with exactly its packages, verified, and secures the rollback of
-    /// it ([`plans::set_way_back`]). Both are durable then.
+    /// Downloads and verifies exactly the plan's packages, and prepares its rollback
+    /// ([`plans::set_rollback_plan`]). Both are synced to disk on return.
     fn fill<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()>;
 
-    /// Shows that the stage alone, without network, gives exactly the plan on the system as it is.
+    /// Checks by simulation that the staged packages alone, without network access, install exactly
+    /// the plan on the current system.
     fn prove<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()>;
 
-    /// Removes all that a stage consists of; the plan's documents stay.
+    /// Deletes a plan's staged packages and its rollback. The plan's state files are kept.
     fn clear(&self, id: &PlanId) -> Result<(), PackageError>;
 
-    /// As [`Self::clear`], but keeps the rollback if [`Self::preview_rollback`] can use it.
+    /// Like [`Self::clear_stage_and_rollback`], but keeps the rollback if
+    /// [`Self::preview_rollback`] can use it.
     fn clear_stage(&self, id: &PlanId) -> Result<(), PackageError> {
         self.clear(id)
     }
@@ -170,8 +176,9 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         Box::pin(ready(Ok(Err(Refusal::RollbackUnsupported))))
     }
 
-    /// Arranges for a staged plan to begin with a snapshot, if that is configured ([`snapshot`]). A
-    /// manager that takes none refuses that.
+    /// Arranges for a [`snapshot`] to be taken before a staged plan is installed, if one is
+    /// configured. The default implementation, for package managers without snapshot support, fails
+    /// in that case.
     fn arrange<'a>(&'a self, _id: &'a PlanId, choice: Snapshot) -> Answer<'a, ()> {
         let answer = match choice {
             Snapshot::Off => Ok(()),
@@ -180,14 +187,15 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         Box::pin(ready(answer))
     }
 
-    /// What in a staged plan needs a package, or recommends it.
+    /// Returns the packages of a staged plan that depend on or recommend the package `name`.
     fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> Answer<'a, Vec<String>>;
 
-    /// What is new in a package of a plan; `None` when nobody has its changelog.
+    /// Returns the new changelog entries of one of a plan's packages, or `None` if no changelog is
+    /// available.
     fn news<'a>(&'a self, id: &'a PlanId, package: &'a PackageChange) -> Answer<'a, Option<News>>;
 
-    /// One attempt of a transaction, offline. `lock_limit`: how long other package managers are waited
-    /// for. What an interrupted one has left is finished first.
+    /// Makes one attempt to install or roll back a plan, without network access. First finishes the
+    /// work of an interrupted attempt. Waits up to `lock_timeout` for other package managers.
     fn attempt<'a>(
         &'a self,
         id: &'a PlanId,
@@ -195,39 +203,41 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         lock_limit: Duration,
     ) -> BoxFuture<'a, Outcome>;
 
-    /// What is wrong with the packages of a plan that was installed, or tried, one sentence each.
+    /// Checks a plan's packages after an installation attempt, and returns one sentence for each
+    /// problem.
     fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>>;
 
-    /// The version of everything installed, by `name:arch`; an error when a package is broken.
+    /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
+    /// broken.
     fn installed(&self) -> Answer<'_, BTreeMap<String, String>>;
 
-    /// The packages that have these files, by file; what none has is left out.
+    /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
     fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>>;
 
-    /// Is somebody at work on the packages, and what was left half done?
+    /// Reports whether a package manager is running, and which packages are half installed.
     fn condition(&self) -> Answer<'_, Condition>;
 
-    /// Finishes what an interrupted package manager has left, as far as it goes. `lock_limit`: how long
-    /// others are waited for.
+    /// Finishes the work of an interrupted package manager as far as possible. Waits up to
+    /// `lock_timeout` for other package managers.
     fn finish(&self, _lock_limit: Duration) -> Answer<'_, ()> {
         Box::pin(ready(Ok(())))
     }
 
-    /// The packages of old kernels that go once a staged plan is confirmed.
+    /// Returns the old kernel packages that will be removed once a staged plan is confirmed.
     fn old_kernels<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Vec<String>> {
         Box::pin(ready(Ok(Vec::new())))
     }
 
-    /// Removes the kernels that nobody needs, and goes on with what was cut off of that. `lock_limit`: how
-    /// long others are waited for.
+    /// Removes kernels that are no longer needed, or resumes an interrupted removal. Waits up to
+    /// `lock_timeout` for other package managers.
     fn remove_old_kernels(&self, _lock_limit: Duration) -> Answer<'_, ()> {
         Box::pin(ready(Ok(())))
     }
 
-    /// Is a version newer than another?
+    /// Returns whether `version` is newer than `than` in this package manager's version order.
     fn is_newer(&self, version: &str, than: &str) -> bool;
 
-    /// Does what is installed wait for a reboot?
+    /// Determines whether installed updates need a reboot to take effect.
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence>;
 }
 
@@ -265,8 +275,8 @@ mod tests {
         assert_eq!(found(&[dpkg, rpm, debian]), "Apt");
         assert_eq!(found(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]), "Dnf");
         for (files, words) in [
-            (&[][..], "neither dpkg's status nor an rpm database"),
-            (&[dpkg, rpm][..], "dpkg's status beside an rpm database"),
+            (&[][..], "neither a dpkg status file nor an rpm database"),
+            (&[dpkg, rpm][..], "both a dpkg status file and an rpm database"),
         ] {
             assert!(found(files).ends_with(words), "{}", found(files));
         }

@@ -1,4 +1,4 @@
-//! The locks of package managers: are they free, and who has them?
+//! Tests whether a package manager's lock files are held, and finds the process that holds them.
 
 use std::{
     fs::{self, File, Metadata},
@@ -15,24 +15,25 @@ use super::PackageError;
 #[derive(Debug, thiserror::Error)]
 #[error("{} holds {}", process.as_deref().unwrap_or("another package manager"), path.display())]
 pub struct LockHolder {
-    /// Its name and pid, if known.
+    /// The holder's program name and pid, if known.
     process: Option<String>,
     path: PathBuf,
 }
 
-/// Opens a lock's file, or makes it.
+/// Opens a lock file, creating it if necessary.
 pub fn open(path: &Path) -> Result<File, PackageError> {
     let open = File::options().read(true).write(true).create(true).truncate(false).open(path);
     open.map_err(PackageError::io("open", path))
 }
 
-/// Takes a lock of a package manager (fcntl(2)) for a moment; it goes with the file.
+/// Tests whether a package manager's lock is free by briefly taking it with fcntl(2). Closing the
+/// file releases the lock.
 pub fn is_free(path: &Path) -> Result<bool, PackageError> {
     Ok(fcntl_lock(open(path)?, FlockOperation::NonBlockingLockExclusive).is_ok())
 }
 
-/// Who has locked this file to write, if somebody has. Nothing is
-/// locked to find out, so that nobody meets us there.
+/// Returns the process that holds a write lock on `path`, if any. Reads `/proc/locks` instead of
+/// taking the lock, so that no package manager fails because of this test.
 pub fn writer(path: &Path) -> Result<Option<LockHolder>, PackageError> {
     let file = match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -44,7 +45,8 @@ pub fn writer(path: &Path) -> Result<Option<LockHolder>, PackageError> {
     Ok(found.map(|pid| LockHolder { process: Some(process(pid)), path: path.into() }))
 }
 
-/// Another file system has files with the same numbers.
+/// Returns whether process `pid` has `file` open. The inode number in `/proc/locks` is not enough,
+/// because other file systems use the same numbers.
 fn has_open(pid: u32, file: &Metadata) -> bool {
     let process = format!("/proc/{pid}");
     let Ok(open) = fs::read_dir(format!("{process}/fd")) else {
@@ -63,7 +65,7 @@ fn process(pid: u32) -> String {
     }
 }
 
-/// Who holds a lock that is known to be taken.
+/// Identifies the holder of a lock that is known to be taken.
 #[must_use]
 pub(crate) fn who_holds(path: &Path) -> LockHolder {
     let inode = fs::metadata(path).map_or(0, |meta| meta.ino());
@@ -71,7 +73,7 @@ pub(crate) fn who_holds(path: &Path) -> LockHolder {
     LockHolder { process: holders(&locks, inode).next().map(process), path: path.into() }
 }
 
-/// The processes that hold a write lock on a file, from `/proc/locks`.
+/// Parses the contents of `/proc/locks`, and returns the pids that hold a write lock on `inode`.
 ///
 /// Only the inode is compared: stacked file systems show another device here than `stat` does.
 fn holders(locks: &str, inode: u64) -> impl Iterator<Item = u32> {

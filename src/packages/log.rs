@@ -1,4 +1,5 @@
-//! The log of a plan's transaction.
+//! The log file that receives the package manager's output during an installation or rollback.
+//! Error messages and progress are read back from it.
 
 use std::{
     fs::File,
@@ -10,20 +11,22 @@ use lockkeeper_core::error::chain;
 
 use super::PackageError;
 
-/// A maintainer script can print without limit. Errors are at the end, so only that is read.
+/// Maximum number of bytes read from the end of a transaction log. A maintainer script can print
+/// without limit, and errors are at the end.
 const MAX_READ_BYTES: u64 = 8 << 20;
 
-/// What a transaction prints in one attempt, at the end of a file that keeps all attempts.
+/// The log of one transaction attempt. All attempts append to the same file.
 #[derive(Debug)]
 pub(crate) struct Log {
     path: PathBuf,
-    /// Written to by whoever takes part.
+    /// The open log file, which the package manager and its child processes write to.
     pub file: File,
+    /// The file offset at which this attempt's output begins.
     start: u64,
 }
 
 impl Log {
-    /// Opens it, or begins it.
+    /// Opens the log file for appending, creating it if necessary.
     pub fn open(path: PathBuf) -> Result<Self, PackageError> {
         let open = || {
             let file = File::options().create(true).append(true).open(&path)?;
@@ -34,7 +37,7 @@ impl Log {
         Ok(Self { path, file, start })
     }
 
-    /// What was printed in this attempt.
+    /// Returns the output of the current attempt, limited to its last `MAX_READ_BYTES`.
     pub fn read(&self) -> Result<String, PackageError> {
         tail(&self.path, self.start, MAX_READ_BYTES).map_err(PackageError::io("read", &self.path))
     }
@@ -46,7 +49,8 @@ impl Log {
     }
 }
 
-/// The text of a file from offset `start` on, or its last `limit` bytes if that is less.
+/// Returns the text of a file from offset `start`, or only its last `limit` bytes if that is
+/// shorter.
 pub(super) fn tail(path: &Path, start: u64, limit: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -1,23 +1,24 @@
-//! Would the next boot give the processor a newer microcode than it runs?
+//! Detects whether a reboot would load newer CPU microcode.
 //!
-//! Only a *yes* is ever told apart: a file that came since this boot holds a revision for this very
-//! processor that is newer than the running one. What is missing, packed or not understood is a no.
+//! The result is *yes* only if a firmware file that was installed since this boot holds a newer
+//! revision for this exact processor. A file that is missing, compressed or unparsable counts as
+//! *no*, never as unknown.
 
 use std::{fs, os::unix::fs::MetadataExt};
 
 use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_host::{boot::is_container, clock, layout::Layout};
 
-/// What microcode is chosen by.
+/// The properties of a CPU that select its microcode, and the revision that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Processor {
     maker: Maker,
     family: u32,
     model: u32,
     stepping: u32,
-    /// Intel's platform, one bit; elsewhere 0.
+    /// Intel's platform id as a bit mask with one bit set. Zero for other vendors.
     platform: u32,
-    /// The running revision.
+    /// The microcode revision that is loaded now.
     revision: u32,
 }
 
@@ -27,7 +28,7 @@ enum Maker {
     Amd,
 }
 
-/// Compares the installed microcode with the running one. `Yes` or `No`.
+/// Returns whether newer microcode is installed than the CPU runs. The result is never `Unknown`.
 #[must_use]
 pub fn evidence(layout: &Layout) -> Evidence {
     if is_container(layout) {
@@ -41,7 +42,7 @@ fn newer(layout: &Layout, processor: Processor) -> Option<String> {
     let path = layout.at("lib/firmware").join(processor.file());
     let up = i64::try_from(clock::since_boot().as_secs()).ok()?;
     if fs::metadata(&path).ok()?.ctime() < clock::wall().as_second() - up {
-        // This boot could have loaded it, and has not: the next one would not either.
+        // The file predates this boot, which did not load it, so another boot would not either.
         return None;
     }
     let installed = processor.newest(&fs::read(&path).ok()?)?;
@@ -50,7 +51,8 @@ fn newer(layout: &Layout, processor: Processor) -> Option<String> {
         .then(|| format!("microcode {installed:#x} is installed, {running:#x} runs"))
 }
 
-/// The first processor, if its microcode is this system's to load: a guest's is its host's.
+/// Identifies the first CPU. Returns `None` in a virtual machine, where the host loads the
+/// microcode.
 fn processor(layout: &Layout) -> Option<Processor> {
     let folder = layout.at("sys/devices/system/cpu/cpu0/microcode");
     let number = |name: &str| {
@@ -87,7 +89,7 @@ fn parse(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
 }
 
 impl Processor {
-    /// Below `/lib/firmware`, as the kernel names it.
+    /// Returns the path of this CPU's microcode file below `/lib/firmware`, as the kernel names it.
     fn file(self) -> String {
         let Self { maker, family, model, stepping, .. } = self;
         match maker {
@@ -97,7 +99,7 @@ impl Processor {
         }
     }
 
-    /// What CPUID leaf 1 calls it.
+    /// Returns the processor signature as CPUID leaf 1 reports it.
     fn signature(self) -> u32 {
         let base = self.family.min(0xf);
         let extended = self.family - base;
@@ -105,7 +107,7 @@ impl Processor {
         extended << 20 | high << 16 | base << 8 | low << 4 | self.stepping
     }
 
-    /// The newest revision for it in a file.
+    /// Returns the newest microcode revision for this CPU in the contents of a firmware file.
     fn newest(self, file: &[u8]) -> Option<u32> {
         match self.maker {
             Maker::Intel => self.newest_of_intel(file),
@@ -113,8 +115,9 @@ impl Processor {
         }
     }
 
-    /// One update after the other, each with a header of 48 bytes (Intel SDM, volume 3, "Microcode
-    /// Update"). Further processors it is for are in a table behind it.
+    /// Parses Intel's format: a sequence of updates, each with a 48-byte header (Intel SDM, volume
+    /// 3, "Microcode Update"). A table after an update's data lists further processors that it
+    /// applies to.
     fn newest_of_intel(self, mut file: &[u8]) -> Option<u32> {
         let mut newest = None;
         while !file.is_empty() {
@@ -140,8 +143,8 @@ impl Processor {
         newest
     }
 
-    /// A table of processors, and patches for each kind in it: `arch/x86/kernel/cpu/microcode/amd.c`
-    /// of the kernel reads it so.
+    /// Parses AMD's format: a table that maps processor signatures to equivalence ids, followed by
+    /// patches for these ids. This follows the kernel's `arch/x86/kernel/cpu/microcode/amd.c`.
     fn newest_of_amd(self, file: &[u8]) -> Option<u32> {
         const MAGIC: u32 = 0x0041_4d44;
         if word(file, 0)? != MAGIC || word(file, 4)? != 0 {
@@ -153,7 +156,7 @@ impl Processor {
         let kind = half(row, 12)?;
         let mut rest = &file[12 + length..];
         let mut newest = None;
-        // Another table may follow, for other processors.
+        // Stop at the first section that is not a patch: a table for other processors may follow.
         while word(rest, 0) == Some(1) {
             let patch = rest.get(8..8 + word(rest, 4)? as usize)?;
             if half(patch, 24)? == kind {
@@ -201,7 +204,8 @@ mod tests {
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
-    /// An update of four words of data, and a table of further signatures.
+    /// Builds an Intel microcode update with four words of data, and `more` as its extended
+    /// signature table.
     fn intel(revision: u32, signature: u32, flags: u32, more: &[(u32, u32)]) -> Vec<u8> {
         let table = if more.is_empty() { 0 } else { 20 + 12 * u32::try_from(more.len()).unwrap() };
         let mut words =

@@ -1,4 +1,4 @@
-//! Finds out which package manager a system has.
+//! Selects the [`PackageManager`] implementation, apt or dnf, for a system.
 
 use lockkeeper_host::layout::Layout;
 
@@ -8,10 +8,10 @@ use super::{
 };
 use crate::{PackageManager, condition::Condition, database::Database, error::PackageError};
 
-/// The package manager of a system, by what it keeps its packages in.
+/// Returns the package manager that matches the system's package database.
 ///
 /// # Errors
-/// When there is none that is known, or nobody can tell which.
+/// If the system has no known package database, or has two and it is unclear which one is in use.
 pub fn of(layout: &Layout) -> Result<Box<dyn PackageManager + '_>, PackageError> {
     Ok(match Database::of(layout)? {
         Database::Dpkg => Box::new(Apt::new(layout)),
@@ -19,15 +19,12 @@ pub fn of(layout: &Layout) -> Result<Box<dyn PackageManager + '_>, PackageError>
     })
 }
 
-/// Looks at the packages of a system. Where there is no package manager that we know, there is nothing of
-/// theirs to wait for.
-///
-/// # Errors
-/// When it cannot be determined.
+/// Returns the status of a system's package database. A system without a known package manager gets
+/// an empty status, which blocks nothing.
 pub async fn condition(layout: &Layout) -> Result<Condition, PackageError> {
     match of(layout) {
         Ok(manager) => manager.condition().await,
-        // Whoever looks after the system: dpkg is at work there.
+        // It is unclear which package manager is in charge, but dpkg is present and may be running.
         Err(PackageError::NoManager(_)) if layout.at("var/lib/dpkg/status").exists() => {
             repair::condition(layout).await
         }

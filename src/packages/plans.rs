@@ -1,7 +1,8 @@
-//! The folder of a plan: its document, how far its stage and its transaction have come.
+//! Reads and writes the state files in each plan's directory: the plan itself, whether it is
+//! staged, its rollback, and the attempts and results of its transactions.
 
 use std::{
-    fs, io,
+    fmt, fs, io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
@@ -21,7 +22,7 @@ const SCHEMA: u32 = 1;
 /// The subdirectory of a plan with the files that its rollback replaced in /etc. It is never deleted.
 pub const REPLACED: &str = "replaced";
 
-/// A document with the schema its reader checks first.
+/// Wraps the content of a state file with the schema version that readers check first.
 #[derive(Serialize, Deserialize)]
 struct Document<T> {
     schema: u32,
@@ -62,17 +63,17 @@ struct Confirmed {
 #[derive(Serialize, Deserialize)]
 struct Nothing {}
 
-/// Which of the two transactions of a plan.
+/// Selects one of a plan's two transactions: its installation or its rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// To the plan.
+    /// Install the plan.
     There,
-    /// Back to what was before.
+    /// Restore the state from before the plan was installed.
     Back,
 }
 
 impl Way {
-    /// The word the unit's main process is started with.
+    /// Returns the executor subcommand that runs this transaction in its transient unit.
     #[must_use]
     pub fn verb(self) -> &'static str {
         match self {
@@ -98,23 +99,31 @@ impl Way {
     }
 }
 
-/// How a transaction ended: the plan's own, or the rollback of it.
+/// How the installation or the rollback of a plan ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum Outcome {
-    /// Every package is as it should be.
+    /// Every package is in the intended state.
     #[serde(alias = "applied")]
     Complete,
-    /// Nothing was changed.
+    /// The transaction was refused, and nothing was changed.
     Refused {
-        /// Why.
         reason: String,
     },
-    /// The system was, or may have been, changed, and is not as it should be.
+    /// The system may have been changed, and is not in the intended state.
     Failed {
-        /// Why.
         reason: String,
     },
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Complete => f.write_str("complete"),
+            Self::Refused { reason } => write!(f, "refused: {reason}"),
+            Self::Failed { reason } => write!(f, "failed: {reason}"),
+        }
+    }
 }
 
 fn file(layout: &Layout, id: &PlanId, name: &str) -> PathBuf {
@@ -129,8 +138,9 @@ fn read<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageErr
     Ok(state_file::read::<Document<T>>(path, SCHEMA)?.map(|document| document.content))
 }
 
-/// Writes a plan down, the identity of the rules it was chosen by, and the release it is of, if it is of
-/// one; it can be staged from now on. One whose transaction is under way stays as it is: from which versions that goes is decided.
+/// Stores a plan so that it can be staged, together with the id of the rules that selected it
+/// (`rules_id`) and its channel release, if any. Does nothing while a transaction of the plan is
+/// under way, because the versions that it upgrades from must no longer change.
 pub fn remember(
     layout: &Layout,
     plan: &Plan,
@@ -151,12 +161,12 @@ pub fn remember(
     write(&folder.join("plan.json"), plan)
 }
 
-/// Identity of the rules that a plan was chosen by last; `None` when nobody has written it down.
+/// Returns the id of the selection rules that last selected the plan, or `None` if none is stored.
 pub fn choice(layout: &Layout, id: &PlanId) -> Result<Option<String>, PackageError> {
     Ok(read::<Chosen>(&file(layout, id, "chosen.json"))?.map(|chosen| chosen.by))
 }
 
-/// Writes down which release a plan is of; `None`: of none.
+/// Stores which channel release a plan belongs to. `None` deletes that information.
 fn set_source(layout: &Layout, id: &PlanId, release: Option<&Source>) -> Result<(), PackageError> {
     let path = file(layout, id, "release.json");
     match release {
@@ -165,45 +175,46 @@ fn set_source(layout: &Layout, id: &PlanId, release: Option<&Source>) -> Result<
     }
 }
 
-/// The release that a plan is of, if it is of one.
+/// Returns the channel release that a plan belongs to, if any.
 pub fn source(layout: &Layout, id: &PlanId) -> Result<Option<Source>, PackageError> {
     Ok(read::<Of>(&file(layout, id, "release.json"))?.map(|of| of.release))
 }
 
-/// Reads a plan back, and makes sure that it is the one its id names.
+/// Loads a stored plan, and verifies that its contents match its id.
 pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
     let plan: Plan =
         read(&file(layout, id, "plan.json"))?.ok_or_else(|| PackageError::NoPlan(id.clone()))?;
     if plan.id != *id || !plan.is_itself() {
-        let why = "plan.json does not have the digest it is named by".to_owned();
+        let why = "the contents of plan.json do not match the plan's id".to_owned();
         return Err(PackageError::Damaged { id: id.clone(), why });
     }
     Ok(plan)
 }
 
-/// Whether a check has written the plan down, and it has not been pruned since.
+/// Returns whether an update check has stored the plan, and it has not been pruned since.
 #[must_use]
 pub fn exists(layout: &Layout, id: &PlanId) -> bool {
     file(layout, id, "plan.json").exists()
 }
 
-/// Has the stage been published?
+/// Returns whether the plan is marked as completely staged.
 #[must_use]
 pub fn is_staged(layout: &Layout, id: &PlanId) -> bool {
     file(layout, id, "staged").exists()
 }
 
-/// Publishes the stage, durably.
+/// Durably marks the plan as completely staged.
 pub fn publish(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     write(&file(layout, id, "staged"), Nothing {})
 }
 
-/// Takes back the publication, before anything of the stage changes.
+/// Removes the plan's "staged" marker. Call this before changing any staged file.
 pub fn withdraw(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Ok(state_file::remove(&file(layout, id, "staged"))?)
 }
 
-/// The log of a transaction as a shell pattern, if there is one. The whole plan id would fill a line.
+/// Returns a shell glob for the path of a transaction's log, if the log exists. The glob
+/// abbreviates the plan id, which would otherwise fill a line.
 #[must_use]
 pub fn log_pattern(layout: &Layout, id: &PlanId, way: Way) -> Option<String> {
     let name = if way == Way::There { "apply.log" } else { "undo.log" };
@@ -211,12 +222,13 @@ pub fn log_pattern(layout: &Layout, id: &PlanId, way: Way) -> Option<String> {
     file(layout, id, name).exists().then(pattern)
 }
 
-/// How often a transaction of the plan has been started.
+/// Returns how often the plan's installation or rollback has been started.
 pub fn attempts(layout: &Layout, id: &PlanId, way: Way) -> Result<u32, PackageError> {
     Ok(read::<Attempts>(&file(layout, id, way.attempts()))?.map_or(0, |a| a.started))
 }
 
-/// Writes down how often it has been started, before it is. Whatever it fills, how it ends can be written down, too.
+/// Stores the number of attempts; call this before starting one. Also reserves disk space, so that
+/// the result can be stored even if the transaction fills the disk.
 pub fn count_attempts(
     layout: &Layout,
     id: &PlanId,
@@ -228,12 +240,12 @@ pub fn count_attempts(
     Ok(())
 }
 
-/// How the transaction ended, if it has.
+/// Returns how the plan's installation or rollback ended, or `None` if it has not.
 pub fn result(layout: &Layout, id: &PlanId, way: Way) -> Result<Option<Outcome>, PackageError> {
     read(&file(layout, id, way.result()))
 }
 
-/// Writes down how the transaction ended.
+/// Stores how a transaction ended, and releases the disk space that was reserved for that.
 pub fn set_result(
     layout: &Layout,
     id: &PlanId,
@@ -246,8 +258,8 @@ pub fn set_result(
     Ok(())
 }
 
-/// Forgets an ended transaction, so that it can be made afresh. The count goes first: cut off in
-/// between, the result still stands.
+/// Deletes the result of a finished transaction, so that it can run again. The attempt count is
+/// deleted first: after an interruption in between, the result is still valid.
 pub fn forget_result(layout: &Layout, id: &PlanId, way: Way) -> Result<(), PackageError> {
     state_file::remove(&file(layout, id, way.attempts()))?;
     if way == Way::Back {
@@ -257,7 +269,7 @@ pub fn forget_result(layout: &Layout, id: &PlanId, way: Way) -> Result<(), Packa
     Ok(state_file::remove(&file(layout, id, way.result()))?)
 }
 
-/// Has a transaction of the plan begun, and not ended?
+/// Returns whether the plan's installation or rollback has started and not ended.
 pub fn is_under_way(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let open = |way| -> Result<bool, PackageError> {
         Ok(attempts(layout, id, way)? > 0 && result(layout, id, way)?.is_none())
@@ -265,7 +277,7 @@ pub fn is_under_way(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> 
     Ok(open(Way::There)? || open(Way::Back)?)
 }
 
-/// Has a transaction of any plan of packages begun, and not ended?
+/// Returns whether any package plan has a transaction that has started and not ended.
 pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
     for id in all(layout)? {
         if is_under_way(layout, &id)? {
@@ -275,12 +287,12 @@ pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
     Ok(false)
 }
 
-/// The plans of packages that have a folder.
+/// Lists the package plans that have a directory on disk.
 pub fn all(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
     named(&layout.plans())
 }
 
-/// The plans of whole systems that have a folder.
+/// Lists the image plans that have a directory on disk.
 pub fn systems(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
     named(&layout.systems())
 }
@@ -298,7 +310,7 @@ fn named(path: &Path) -> Result<Vec<PlanId>, PackageError> {
     Ok(ids)
 }
 
-/// The whole system that is being tried, or that the next boot is to try, if there is one.
+/// Returns the image plan that is on trial, or that the next boot will try, if any.
 pub fn system_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
     for id in systems(layout)? {
         if is_under_way(layout, &id)? {
@@ -308,13 +320,13 @@ pub fn system_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError>
     Ok(None)
 }
 
-/// Has the rollback of the plan been begun, and not refused?
+/// Returns whether the plan's rollback was started and not refused.
 pub fn is_gone_back_from(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let refused = matches!(result(layout, id, Way::Back)?, Some(Outcome::Refused { .. }));
     Ok(attempts(layout, id, Way::Back)? > 0 && !refused)
 }
 
-/// Writes down what leads back from a plan.
+/// Stores how to roll back a plan.
 pub fn set_way_back(layout: &Layout, id: &PlanId, back: &WayBack) -> Result<(), PackageError> {
     write(&file(layout, id, "back.json"), back)
 }
@@ -328,12 +340,12 @@ pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
     Ok(())
 }
 
-/// What leads back from a plan, if it was staged.
+/// Returns how to roll back a plan. This is available once the plan has been staged.
 pub fn way_back(layout: &Layout, id: &PlanId) -> Result<Option<WayBack>, PackageError> {
     read(&file(layout, id, "back.json"))
 }
 
-/// Writes down that a plan begins with a snapshot, or that it was taken.
+/// Records that a snapshot is arranged for a plan, or that it has been taken.
 pub(crate) fn set_snapshot(
     layout: &Layout,
     id: &PlanId,
@@ -342,27 +354,28 @@ pub(crate) fn set_snapshot(
     write(&file(layout, id, "snapshot.json"), arranged)
 }
 
-/// The snapshot that a plan begins with, if that is arranged.
+/// Returns the snapshot that is arranged for a plan, if any.
 pub fn snapshot(layout: &Layout, id: &PlanId) -> Result<Option<Arranged>, PackageError> {
     read(&file(layout, id, "snapshot.json"))
 }
 
-/// A plan begins without a snapshot.
+/// Deletes the record of a plan's snapshot, so that the plan is installed without one.
 pub(crate) fn forget_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Ok(state_file::remove(&file(layout, id, "snapshot.json"))?)
 }
 
-/// Writes down which packages the admin held before the rollback was begun.
+/// Records which packages the administrator had on hold before the rollback started.
 pub(crate) fn set_holds(layout: &Layout, id: &PlanId, held: &[String]) -> Result<(), PackageError> {
     write(&file(layout, id, "holds.json"), Holds { held: held.to_vec() })
 }
 
-/// The packages the admin held before the rollback was begun, if it was.
+/// Returns the packages that were on hold before the rollback started, or `None` if it has not
+/// started.
 pub fn holds(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
     Ok(read::<Holds>(&file(layout, id, "holds.json"))?.map(|holds| holds.held))
 }
 
-/// Records what the rollback left as it was, one sentence for each file, user or package.
+/// Records the files, users and packages that the rollback left unchanged, one sentence each.
 pub(crate) fn set_rollback_notes(
     layout: &Layout,
     id: &PlanId,
@@ -371,13 +384,13 @@ pub(crate) fn set_rollback_notes(
     write(&file(layout, id, "back-notes.json"), Notes { notes: notes.to_vec() })
 }
 
-/// What the rollback left as it was. An unreadable list becomes a note itself: it must neither
-/// fail a finished rollback nor pass for an exact one.
+/// Returns the notes on anything that the rollback left unchanged. If they are unreadable, returns
+/// a note that says so: a finished rollback must neither fail nor appear exact because of that.
 #[must_use]
 pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
     match read::<Notes>(&file(layout, id, "back-notes.json")) {
         Ok(stored) => stored.map(|stored| stored.notes).unwrap_or_default(),
-        Err(error) => vec![format!("the list of what the rollback left is unreadable: {error}")],
+        Err(error) => vec![format!("cannot read the list of changes that were not rolled back: {error}")],
     }
 }
 
@@ -386,23 +399,24 @@ pub fn keep_rollback(layout: &Layout, id: &PlanId, at: Timestamp) -> Result<(), 
     write(&file(layout, id, "confirmed.json"), Confirmed { at })
 }
 
-/// When a plan was confirmed, if its rollback is kept.
+/// Returns when a plan was confirmed, if its rollback is kept.
 pub fn confirmed_at(layout: &Layout, id: &PlanId) -> Result<Option<Timestamp>, PackageError> {
     Ok(read::<Confirmed>(&file(layout, id, "confirmed.json"))?.map(|confirmed| confirmed.at))
 }
 
-/// Whether the rollback of a plan is kept, and has not been started. An unreadable record counts, so that it
-/// can be discarded.
+/// Returns whether a confirmed plan's rollback is kept and has not been started. An unreadable
+/// `confirmed.json` counts as kept, so that the rollback can be discarded.
 fn is_kept(layout: &Layout, id: &PlanId) -> bool {
     file(layout, id, "confirmed.json").exists() && !is_gone_back_from(layout, id).unwrap_or(true)
 }
 
-/// The confirmed plan whose rollback is kept. There is at most one.
+/// Returns the confirmed plan whose rollback is kept. There is at most one.
 pub fn kept(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
     Ok(all(layout)?.into_iter().find(|id| is_kept(layout, id)))
 }
 
-/// Deletes the rollback of a plan. In this order, an interruption never puts a confirmed plan on trial again.
+/// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
+/// a confirmed plan look unconfirmed.
 pub(crate) fn discard_rollback(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     state_file::remove(&file(layout, id, "back.json"))?;
     durable::remove(&layout.back(id))?;
@@ -417,22 +431,23 @@ pub fn discard_kept(layout: &Layout, reason: &str) -> Result<bool, PackageError>
     Ok(true)
 }
 
-/// Is the plan installed, or half installed, and not confirmed? Its rollback may be needed.
+/// Returns whether the plan is fully or partly installed and not yet confirmed, so that its
+/// rollback may be needed.
 fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
     let begun =
         matches!(result(layout, id, Way::There)?, Some(Outcome::Complete | Outcome::Failed { .. }));
     Ok(begun && !is_kept(layout, id) && way_back(layout, id)?.is_some())
 }
 
-/// Is its transaction under way, or may its rollback be needed? One whose documents cannot be read
-/// counts.
+/// Returns whether a plan's files must be kept: its transaction is under way, or its rollback may
+/// be needed. Also true if its state files cannot be read.
 #[must_use]
 pub fn is_needed(layout: &Layout, id: &PlanId) -> bool {
     is_under_way(layout, id).unwrap_or(true) || is_on_trial(layout, id).unwrap_or(true)
 }
 
-/// Removes all plans of whole systems but `keep`, one that is under way, and those that failed: an admin may
-/// allow them yet.
+/// Removes all image plans except `keep`, one that is under way, and failed ones, which an
+/// administrator may still allow again.
 pub fn prune_systems(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
     for id in systems(layout)? {
         let failed = matches!(result(layout, &id, Way::There)?, Some(Outcome::Failed { .. }));
@@ -473,7 +488,7 @@ fn remove(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Ok(())
 }
 
-/// Refuses a plan with a package that cannot roll back, when such plans are not wanted.
+/// Fails if a package of the plan cannot be rolled back and `policy` refuses such plans.
 pub fn judge(layout: &Layout, id: &PlanId, policy: WithoutWayBack) -> Result<(), PackageError> {
     let missing = match (policy, way_back(layout, id)?) {
         (WithoutWayBack::Allow, _) | (_, None) => return Ok(()),

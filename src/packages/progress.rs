@@ -1,6 +1,7 @@
-//! How far staging and installing have come: by the bytes that are there, and by what the log of the
-//! transaction says, so that nobody needs to listen: dnf's own words, or what apt says on its status
-//! pipe (`APT::Status-Fd`, apt's README.progress-reporting), which is that log.
+//! Reports the progress of staging, installing and rolling back by reading files, so that no
+//! process has to listen to the package manager. Staging is measured by the bytes downloaded. A
+//! transaction is measured from its log, which holds dnf's output or apt's status lines
+//! (`APT::Status-Fd`, see apt's README.progress-reporting).
 
 use std::{fs, path::Path};
 
@@ -12,10 +13,11 @@ use super::{
     plans::{self, Way},
 };
 
-/// The end of a log in which the newest word is looked for.
+/// Number of bytes at the end of a transaction log that are searched for the latest progress line.
 const TAIL: u64 = 16 * 1024;
 
-/// What is being done about a plan; `None` when nothing is, or nothing is known of it yet.
+/// Returns the progress of the current work on a plan. Returns `None` if there is no such work, or
+/// it has not reported progress yet.
 #[must_use]
 pub fn of(layout: &Layout, id: &PlanId) -> Option<Progress> {
     let open = |way| {
@@ -23,7 +25,7 @@ pub fn of(layout: &Layout, id: &PlanId) -> Option<Progress> {
         begun && matches!(plans::result(layout, id, way), Ok(None))
     };
     if open(Way::Back) {
-        return installing(&layout.plan(id).join("undo.log"), "going back");
+        return installing(&layout.plan(id).join("undo.log"), "rolling back");
     }
     if open(Way::There) {
         return installing(&layout.plan(id).join("apply.log"), "installing");
@@ -40,7 +42,8 @@ fn newest(log: &str) -> Option<(u8, String)> {
     log.lines().rev().find_map(|line| apts(line).or_else(|| dnfs(line)))
 }
 
-/// `pmstatus:PACKAGE:PERCENT:STEP`; a package's name may have an architecture behind a colon.
+/// Parses apt's status line `pmstatus:PACKAGE:PERCENT:STEP`. The package name may itself contain a
+/// colon, before its architecture.
 fn apts(line: &str) -> Option<(u8, String)> {
     let mut rest = line.strip_prefix("pmstatus:")?;
     loop {
@@ -52,7 +55,7 @@ fn apts(line: &str) -> Option<(u8, String)> {
     }
 }
 
-/// `  Upgrading        : PACKAGE        DONE/ALL`
+/// Parses dnf's progress line `  Upgrading        : PACKAGE        DONE/TOTAL`.
 fn dnfs(line: &str) -> Option<(u8, String)> {
     let (step, rest) = line.strip_prefix("  ")?.split_once(" : ")?;
     let mut words = rest.split_whitespace().rev();
@@ -63,13 +66,13 @@ fn dnfs(line: &str) -> Option<(u8, String)> {
     Some((percent, format!("{} {}", step.trim(), package.join(" ")).trim().to_owned()))
 }
 
-/// `45.4545` → 45
+/// Parses a percentage and drops its fraction: `45.4545` → 45.
 fn percent(field: &str) -> Option<u8> {
     let (whole, _) = field.split_once('.')?;
     whole.parse::<u8>().ok().filter(|percent| *percent <= 100)
 }
 
-/// While a plan is downloaded: the bytes that are there.
+/// Returns the progress of a plan's download, measured by the bytes on disk.
 fn staging(layout: &Layout, id: &PlanId) -> Option<Progress> {
     let dir = layout.plan(id);
     let incoming = dir.join("download");

@@ -1,42 +1,43 @@
-//! Why an installation or a rollback is not started.
+//! The reasons why an installation or a rollback is refused, with the messages that administrators
+//! see.
 
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 
 use crate::{PackageError, apt::simulation::Difference, locks::LockHolder};
 
 const CHANGED: &str = "the system has changed since staging";
-const NEEDED: &str = "what the update has brought is needed";
+const NEEDED: &str = "packages from the update are needed";
 
-/// An installation or a rollback that is refused before any package changes. `Display` includes the cause.
+/// Why an installation or a rollback is refused before any package changes. `Display` includes the
+/// underlying error.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Refusal {
     #[error("plan {} is not staged", .0.short())]
     NotStaged(PlanId),
     #[error(transparent)]
     Locked(LockHolder),
     #[error(
-        "dpkg installs nothing, since the {kind} {name}, whom it is to give {path} to, is gone: \
-         dpkg-statoverride --remove {path}"
+        "dpkg refuses to install anything, because its override for {path} names the {kind} {name}, which no \
+            longer exists: run `dpkg-statoverride --remove {path}`"
     )]
     StaleOverride { kind: &'static str, name: String, path: String },
     #[error(
-        "etckeeper lets nothing be installed while changes in /etc are not committed: etckeeper commit"
+        "etckeeper blocks installations while /etc has uncommitted changes: run `etckeeper commit`"
     )]
     Uncommitted,
     #[error("{CHANGED}: {name} is at {now}, and was {}", before.as_deref().unwrap_or("not installed"))]
     VersionChanged { name: String, now: String, before: Option<String> },
-    #[error("{CHANGED}: {name} was removed; apt would go {difference}")]
+    #[error("{CHANGED}: {name} was removed; apt would proceed {difference}")]
     Removed { name: String, difference: Difference },
-    #[error("{CHANGED}: {name} is on hold; apt would go {difference}")]
+    #[error("{CHANGED}: {name} is on hold; apt would proceed {difference}")]
     OnHold { name: String, difference: Difference },
-    #[error("{CHANGED}: apt would go {0}")]
+    #[error("{CHANGED}: apt would proceed {0}")]
     Differs(Difference),
     #[error("only apt can roll back an update after it has succeeded")]
     RollbackUnsupported,
-    #[error("the earlier versions were not secured")]
+    #[error("the previous versions were not saved")]
     NotSaved,
-    #[error("what was secured is not what the plan has replaced")]
+    #[error("the saved packages are not the versions that the plan replaced")]
     SavedOthers,
     #[error("the saved packages are gone")]
     SavedGone,
@@ -54,7 +55,7 @@ pub enum Refusal {
     Needed { by: Vec<String>, difference: Difference },
     #[error("{NEEDED}: {}", .0.join("; "))]
     UnmetDependencies(Vec<String>),
-    #[error("apt does not roll back: {output}")]
+    #[error("apt refuses the rollback: {output}")]
     AptRefuses { output: String },
 }
 

@@ -11,15 +11,16 @@ use lockkeeper_host::cgroup;
 /// `USER_HZ` is 100 on all architectures but Alpha and Itanium.
 const MILLIS_PER_TICK: u64 = 10;
 
-/// A process, from `/proc/PID/stat`.
+/// The fields of `/proc/PID/stat` that are needed to watch a maintainer script.
 struct Stat {
     process: Process,
     parent: u32,
-    /// Includes the children that it has waited for.
+    /// CPU time of the process and of the children that it has waited for, in clock ticks.
     cpu_ticks: u64,
 }
 
-/// The script that runs now. Only root can put a process into a unit of ours, so no user can fake one.
+/// Samples the maintainer script that is running now, if any. Only root can put a process into one
+/// of lockkeeper's units, so other users cannot fake a script.
 pub fn find() -> io::Result<Option<Script>> {
     let entries = fs::read_dir("/proc")?.flatten();
     let stat = |entry: fs::DirEntry| parse_stat(&read_text(&entry.path().join("stat")));
@@ -27,7 +28,7 @@ pub fn find() -> io::Result<Option<Script>> {
     let is_ours =
         |pid| cgroup::unit(&directory(pid)).is_some_and(|unit| unit.starts_with("lockkeeper-"));
     let dpkgs = all.iter().map(|stat| &stat.process).filter(|process| process.program == "dpkg");
-    // A script may call dpkg itself.
+    // Skip dpkg processes that a maintainer script has started.
     let dpkgs = dpkgs.filter(|dpkg| is_ours(dpkg.pid) && script_of(dpkg.pid).is_none());
     let mut candidates = dpkgs.flat_map(|dpkg| children(&all, dpkg.pid));
     Ok(candidates.find_map(|child| sample(&all, child)))
@@ -36,12 +37,13 @@ pub fn find() -> io::Result<Option<Script>> {
 fn sample(all: &[Stat], script: &Stat) -> Option<Script> {
     let (package, name) = script_of(script.process.pid)?;
     let (mut tree, mut next) = (vec![script], 0);
-    // The bound is for a circle of reused process ids: `/proc` is not read in one instant.
+    // The bound guards against a cycle of reused pids, which is possible because `/proc` is not
+    // read atomically.
     while next < tree.len().min(all.len()) {
         tree.extend(children(all, tree[next].process.pid));
         next += 1;
     }
-    // Standard error, because debconf takes over standard output.
+    // Find the log through standard error, because debconf takes over standard output.
     let log = fs::metadata(directory(script.process.pid).join("fd/2"));
     Some(Script {
         package,
@@ -57,7 +59,7 @@ fn children(all: &[Stat], parent: u32) -> impl Iterator<Item = &Stat> {
     all.iter().filter(move |stat| stat.parent == parent)
 }
 
-/// Package and script name, which dpkg puts into a script's environment.
+/// Returns the package and script name that dpkg put into the environment of process `pid`, if any.
 fn script_of(pid: u32) -> Option<(String, String)> {
     let environment = read_text(&directory(pid).join("environ"));
     let value =
@@ -72,7 +74,8 @@ fn disk_bytes(pid: u32) -> u64 {
     of_disks.filter_map(|(_, count)| count.parse::<u64>().ok()).sum()
 }
 
-/// See `proc_pid_stat(5)`. The program's name may contain spaces and parentheses.
+/// Parses `/proc/PID/stat` (see `proc_pid_stat(5)`). The program name may contain spaces and
+/// parentheses.
 fn parse_stat(text: &str) -> Option<Stat> {
     let (head, fields) = text.rsplit_once(") ")?;
     let (pid, program) = head.split_once(" (")?;
@@ -89,7 +92,7 @@ fn directory(pid: u32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}"))
 }
 
-/// Empty if the process has ended.
+/// Reads a file in `/proc`. Returns an empty string if the process has exited.
 fn read_text(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }

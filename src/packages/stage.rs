@@ -1,4 +1,5 @@
-//! Staging, whatever the package manager: what is staged, what is kept, and what is recreated.
+//! The steps of staging that apt and dnf share: reuse or rebuild a plan's stage, enforce the
+//! rollback policy, and prune older plans.
 
 use lockkeeper_config::settings::WithoutWayBack;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
@@ -9,9 +10,9 @@ use super::{
     plans::{self, Way},
 };
 
-/// Publishes the stage of a plan that a check has written down. A good stage is left as it is, a
-/// damaged one is recreated; a failed one leaves nothing. Older plans are removed, but not one whose
-/// transaction is under way. `policy`: what becomes of a plan that could not be undone.
+/// Stages a plan that an update check has stored. An intact stage is reused and a damaged one is
+/// rebuilt; a failed rebuild leaves no staged files. Older plans are removed unless they are still
+/// in use. `policy` decides whether to accept a plan that cannot be rolled back.
 pub async fn stage(
     manager: &dyn PackageManager,
     layout: &Layout,
@@ -23,7 +24,7 @@ pub async fn stage(
     if plans::is_under_way(layout, id)? {
         return if good { Ok(()) } else { Err(PackageError::Busy(id.clone())) };
     }
-    // Who stages it again means to try it again.
+    // Staging a plan again is a request to retry it, so drop its earlier results.
     plans::forget_result(layout, id, Way::There)?;
     plans::forget_result(layout, id, Way::Back)?;
     if good {
@@ -39,7 +40,8 @@ pub async fn stage(
         manager.clear(id)?;
         return Err(error);
     }
-    // The older stage stays until there is a newer one: a cycle may be about to apply it.
+    // Prune older stages only once the new one is complete: a cycle may be about to apply one of
+    // them.
     plans::prune(layout, id)
 }
 

@@ -1,68 +1,70 @@
-//! The rollback of a plan, as it was secured while the plan was staged.
+//! Defines [`RollbackPlan`], which records during staging how each package of a plan can be
+//! restored.
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan, Removal};
 use serde::{Deserialize, Serialize};
 
-/// What leads back from a plan.
+/// Describes how to restore each package that a plan changes or removes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WayBack {
-    /// One for each package of the plan, in its order.
+    /// One entry for each package that the plan installs, in the plan's order.
     pub packages: Vec<Earlier>,
-    /// One for each package that the plan removes, in its order.
+    /// One entry for each package that the plan removes, in the plan's order.
     #[serde(default)]
     pub removed: Vec<Earlier>,
-    /// `name:arch` of those of them that had been installed for others only.
+    /// The removed packages (`name:arch`) that were marked as automatically installed.
     #[serde(default)]
     pub automatic: Vec<String>,
-    /// What was broken before the plan, one sentence a package.
+    /// Packages that were already broken before the plan, one sentence each.
     #[serde(default)]
     pub broken: Vec<String>,
-    /// Packages whose files the plan's versions of others may take over: the earlier version, unpacked
-    /// while such a one is there, goes without them (dpkg's rule for `Replaces`). Only version 0.1 fills it in.
+    /// Packages whose files other packages of the plan may take over. By dpkg's rule for
+    /// `Replaces`, the previous version lacks these files if it is unpacked while the replacing
+    /// package is installed. Only lockkeeper 0.1 writes this field.
     #[serde(default)]
     pub replaced: Vec<String>,
 }
 
-/// What was there in place of a package of the plan.
+/// Describes how to restore one package to its state before the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Earlier {
     /// Binary package name, without architecture.
     pub name: String,
-    /// How to get it back.
     #[serde(flatten)]
     pub how: How,
 }
 
-/// How to get back what was there.
+/// The method by which a rollback restores one package.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "how", rename_all = "kebab-case")]
 pub enum How {
-    /// There was nothing: the new package is removed.
+    /// The package was not installed before the plan, so the rollback removes it.
     Remove {
         /// Ignored, and written as false. Version 0.1 needs the field, and purges the package if it is true.
         purge: bool,
     },
-    /// By the archive's own package: with dnf, and with apt in version 0.1.
+    /// Install the previous version as downloaded from the archive. Used with dnf, and with apt in
+    /// lockkeeper 0.1.
     Archive {
-        /// The way from the plan's version to the earlier one.
+        /// The change from the plan's version to the previous version.
         package: PackageChange,
     },
-    /// By a package rebuilt from what was installed.
+    /// Install a package that was rebuilt from the previously installed files.
     Repacked {
-        /// The way from the plan's version to the earlier one.
+        /// The change from the plan's version to the previous version.
         package: PackageChange,
     },
-    /// There is no way.
+    /// The previous version could not be saved, so the package cannot be rolled back.
     Missing {
-        /// The version that cannot be had.
+        /// The previous version, which is not available.
         version: String,
-        /// Why not.
+        /// Why the previous version could not be saved.
         why: String,
     },
 }
 
 impl Earlier {
-    /// The version that was there.
+    /// Returns the version that was installed before the plan, if any.
     fn version(&self) -> Option<&String> {
         match &self.how {
             How::Remove { .. } => None,
@@ -73,7 +75,7 @@ impl Earlier {
 }
 
 impl WayBack {
-    /// The packages there is an archive of.
+    /// Returns the changes that reinstall the previous versions for which a package file was saved.
     #[must_use]
     pub fn changes(&self) -> Vec<PackageChange> {
         let change = |earlier: &Earlier| match &earlier.how {
@@ -83,7 +85,7 @@ impl WayBack {
         self.packages.iter().chain(&self.removed).filter_map(change).collect()
     }
 
-    /// Does it lead back from this plan, to the versions it has replaced?
+    /// Returns whether this rollback restores exactly the versions that `plan` replaces or removes.
     #[must_use]
     pub fn is_of(&self, plan: &Plan) -> bool {
         let changed = |(package, earlier): (&PackageChange, &Earlier)| {
@@ -98,7 +100,8 @@ impl WayBack {
             && plan.removes.iter().zip(&self.removed).all(removed)
     }
 
-    /// `web 1.0: it is only half installed`, for each package that could not be saved.
+    /// Returns a line such as `web 1.0: it is only half installed` for each package that could not
+    /// be saved.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let missing = |earlier: &Earlier| match &earlier.how {

@@ -1,4 +1,5 @@
-//! What a transaction does, to a plan or back from it, and what must be there afterwards.
+//! Describes the packages that one dnf transaction installs and removes, for a plan or for its
+//! rollback, and the set of packages expected afterwards.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -15,29 +16,29 @@ use crate::{
     way_back::{How, WayBack},
 };
 
-/// One way of a plan.
+/// The packages that one dnf transaction installs and removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Course {
-    /// There or back.
+    /// Whether the transaction installs a plan or rolls it back.
     pub way: Way,
-    /// Where the files are of what comes.
+    /// The directory whose subdirectory `rpms` holds the package files to install.
     pub dir: PathBuf,
-    /// What comes: at its `to`, in place of its `from`.
+    /// The packages to install. Each one's version `to` replaces its version `from`.
     pub comes: Vec<PackageChange>,
-    /// What goes: at its `to`.
+    /// The packages to remove, each identified by its version `to`.
     pub goes: Vec<PackageChange>,
 }
 
 impl Course {
-    /// To a plan.
+    /// Returns the changeset that installs `plan`.
     #[must_use]
     pub fn there(layout: &Layout, plan: &Plan) -> Self {
         let (dir, comes) = (layout.plan(&plan.id), plan.packages.clone());
         Self { way: Way::There, dir, comes, goes: Vec::new() }
     }
 
-    /// Back from it, as far as there is a way. `running`: the release of the running kernel, which a
-    /// machine cannot do without until it has booted another.
+    /// Returns the changeset that rolls `plan` back as far as possible. It never removes the kernel
+    /// with the release `running`, which the machine needs until it has booted another one.
     #[must_use]
     pub fn back(layout: &Layout, plan: &Plan, back: &WayBack, running: &str) -> Self {
         let goes = plan.packages.iter().zip(&back.packages);
@@ -52,13 +53,14 @@ impl Course {
         }
     }
 
-    /// The file of a package that comes.
+    /// Returns the path of the rpm file for a package that the changeset installs.
     #[must_use]
     pub fn file(&self, package: &PackageChange) -> PathBuf {
         self.dir.join("rpms").join(format!("{}.{}.rpm", package.name, package.arch))
     }
 
-    /// What of it is still to be done.
+    /// Returns the part of the changeset that is still to be done, given the packages installed
+    /// `now`.
     #[must_use]
     pub fn rest(&self, now: &[Installed]) -> Self {
         let coming = self.comes.iter().filter(|package| !installed::has_come(now, package));
@@ -71,13 +73,14 @@ impl Course {
         }
     }
 
-    /// Nothing comes or goes.
+    /// Returns whether there is nothing to install or remove.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.comes.is_empty() && self.goes.is_empty()
     }
 
-    /// `name-evr.arch` of everything, as it must be afterwards: nothing else has changed.
+    /// Returns `name-evr.arch` of every package that must be installed after the transaction, given
+    /// those installed `before`. No other package may change.
     #[must_use]
     pub fn expected(&self, before: &[Installed]) -> BTreeSet<String> {
         let stays = |have: &&Installed| {
@@ -90,8 +93,8 @@ impl Course {
     }
 }
 
-/// Is it a part of the kernel that calls itself `release` (`6.9.4-200.fc40.x86_64`, with `+debug` and the
-/// like behind it)?
+/// Returns whether `package` belongs to the kernel `release` (`6.9.4-200.fc40.x86_64`, possibly
+/// with a suffix such as `+debug`).
 #[must_use]
 pub(crate) fn is_kernel(package: &PackageChange, release: &str) -> bool {
     let release = release.split('+').next().unwrap_or(release);
@@ -99,20 +102,22 @@ pub(crate) fn is_kernel(package: &PackageChange, release: &str) -> bool {
     package.name.starts_with("kernel") && format!("{version}.{}", package.arch) == release
 }
 
-/// `name-evr.arch`
+/// Returns `name-evr.arch` for the new version of a package.
 #[must_use]
 pub fn name(package: &PackageChange) -> String {
     format!("{}-{}.{}", package.name, package.to, package.arch)
 }
 
-/// dnf, on its way through a course.
+/// Builds the offline dnf command that carries out a changeset. For a rollback, also writes the
+/// script for `dnf shell`.
 pub(super) fn command(layout: &Layout, course: &Course) -> Result<Command, PackageError> {
     let dnf = program::offline(layout);
     let files = course.comes.iter().map(|package| course.file(package));
     match course.way {
         Way::There => Ok(dnf.arg("upgrade").args(files)),
         Way::Back => {
-            // Of two lines of files dnf would take the first only.
+            // Put all files on one line: `dnf shell` would use only the first of several such
+            // lines.
             let files: Vec<String> = files.map(|file| file.display().to_string()).collect();
             let names: Vec<String> = course.goes.iter().map(name).collect();
             let line = |verb: &str, what: &[String]| match what {

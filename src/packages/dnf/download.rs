@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{PackageError, durable};
 
-/// Downloads the files of a course, at their exact versions, by the private metadata. Answers with
-/// those that could not be had, and why; the others are in their place.
+/// Downloads the exact versions that a changeset installs, using lockkeeper's private metadata.
+/// Returns the packages that could not be downloaded, each with the reason. The others are moved to
+/// their final paths.
 pub(super) async fn download<'c>(
     layout: &Layout,
     course: &'c Course,
@@ -29,7 +30,8 @@ pub(super) async fn download<'c>(
     let incoming = course.dir.join("download");
     durable::fresh_folder(&incoming)?;
     let download = program::with_our_metadata(layout)?
-        // With -C it would download nothing.
+        // Keep the metadata from expiring instead of passing `-C`, which would prevent the
+        // download.
         .args([program::AS_IT_IS, "--disableexcludes=all", "download", "--destdir"])
         .arg(&incoming)
         .args(course.comes.iter().map(course::name));
@@ -44,7 +46,7 @@ pub(super) async fn download<'c>(
         match files.iter().find(is_it) {
             Some((file, _)) => place(file, &course.file(package))?,
             None if done.status.success() => {
-                missing.push((package, "what came does not have its digest".to_owned()));
+                missing.push((package, "the downloaded file has the wrong digest".to_owned()));
             }
             None => missing.push((package, lost(&done, &package.name))),
         }
@@ -53,7 +55,8 @@ pub(super) async fn download<'c>(
     Ok(missing)
 }
 
-/// Why a file did not come: `[MIRROR] web-2-1.noarch.rpm: Status code: 404 for …`.
+/// Extracts why a package's download failed from dnf's output: `[MIRROR] web-2-1.noarch.rpm: Status
+/// code: 404 for …`.
 fn lost(done: &Finished, name: &str) -> String {
     let about = |line: &&str| {
         let file = ["[MIRROR] ", "[FAILED] "].iter().find_map(|mark| line.strip_prefix(mark));
@@ -64,14 +67,15 @@ fn lost(done: &Finished, name: &str) -> String {
     why.unwrap_or_else(|| program::complaint(done))
 }
 
-/// SHA-256 and size.
+/// A file's SHA-256 and its size in bytes.
 type Digest = (String, u64);
 
 pub(super) fn digest_of(package: &PackageChange) -> Digest {
     (package.sha256.clone(), package.size)
 }
 
-/// Every file of a folder with its digest. Hashing takes seconds; the bus must be answered meanwhile.
+/// Returns every file in a directory with its digest. Hashing takes seconds, so it runs on a
+/// blocking thread to keep the executor responsive on D-Bus.
 async fn digests(folder: PathBuf) -> Result<Vec<(PathBuf, Digest)>, PackageError> {
     let all = move || {
         let entries = fs::read_dir(&folder).map_err(PackageError::io("read", &folder))?;
@@ -93,7 +97,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     })
 }
 
-/// Moves a file to its place, as root's.
+/// Moves a downloaded file to `destination`, owned by root and world-readable.
 fn place(file: &Path, place: &Path) -> Result<(), PackageError> {
     chown(file, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
@@ -101,7 +105,7 @@ fn place(file: &Path, place: &Path) -> Result<(), PackageError> {
         .map_err(PackageError::io("move", file))
 }
 
-/// Syncs every file of a course, and the folders they are in.
+/// Syncs a changeset's rpm files and their directories to disk.
 pub(super) fn sync(course: &Course) -> Result<(), PackageError> {
     for package in &course.comes {
         durable::sync(&course.file(package))?;
@@ -113,14 +117,14 @@ pub(super) fn sync(course: &Course) -> Result<(), PackageError> {
 /// Why rpm does not accept the downloaded files.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadFile {
-    #[error("{0} has no good signature by a key that rpm trusts (rpmkeys --import takes one)")]
+    #[error("{0} has no valid signature by a key that rpm trusts (import the key with `rpmkeys --import`)")]
     Unsigned(String),
-    #[error("no file calls itself {0}")]
+    #[error("none of the downloaded files contains the package {0}")]
     Missing(String),
 }
 
-/// What is wrong with the files of a course as rpm sees them: each needs a signature by a key that the
-/// system trusts, and must be the package it stands for.
+/// Checks a changeset's files with rpm, and returns the first problem. Each file must be signed by
+/// a key that the system trusts, and must contain the expected package.
 pub(super) async fn check_signatures(
     layout: &Layout,
     course: &Course,

@@ -1,4 +1,4 @@
-//! What rpm says is installed, and what a plan makes of it.
+//! Queries rpm for the installed packages, and compares them with a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +10,24 @@ use crate::{Expected, PackageError};
 
 const FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
 
-/// One installed package. A kernel may be there in several versions; anything else is so only after
-/// an interrupted transaction.
+/// One installed rpm package. Kernels may be installed in several versions at once; other packages
+/// only after an interrupted transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installed {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
-    /// Its architecture.
     pub arch: String,
     /// Epoch (unless it is 0), version and release.
     pub evr: String,
-    /// Bytes on disk, as the package says.
+    /// Installed size in bytes, as the package declares it.
     pub bytes: u64,
-    /// When it was installed, in seconds of the wall clock.
+    /// When the package was installed, in seconds since the Unix epoch.
     pub since: i64,
 }
 
 impl Installed {
-    /// Is it the package of a plan, in whatever version? One may change between `noarch` and an
-    /// architecture.
+    /// Returns whether this is any version of `package`. An update may change a package between
+    /// `noarch` and a specific architecture.
     #[must_use]
     pub fn is_of(&self, package: &PackageChange) -> bool {
         let any = || self.arch == "noarch" || package.arch == "noarch";
@@ -36,12 +35,12 @@ impl Installed {
     }
 }
 
-/// Everything installed.
+/// Lists all installed rpm packages.
 pub async fn query(layout: &Layout) -> Result<Vec<Installed>, PackageError> {
     parse(&program::rpm(layout, "rpm").args(["-qa", "--qf", FORMAT]).output().await?)
 }
 
-/// Reads lines of [`FORMAT`].
+/// Parses the output of `rpm -qa` in [`QUERY_FORMAT`].
 pub(super) fn parse(text: &str) -> Result<Vec<Installed>, PackageError> {
     let package = |line: &str| {
         let mut fields = line.split('\t');
@@ -54,7 +53,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Installed>, PackageError> {
             since: next()?.parse().ok()?,
         })
     };
-    // Keys are kept among the packages.
+    // rpm lists imported keys as pseudo-packages.
     let lines = text.lines().filter(|line| !line.starts_with("gpg-pubkey\t"));
     lines
         .map(|line| {
@@ -64,7 +63,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Installed>, PackageError> {
         .collect()
 }
 
-/// The versions of a plan's package that are there.
+/// Returns the installed versions of one of a plan's packages.
 pub fn versions<'a>(
     installed: &'a [Installed],
     package: &'a PackageChange,
@@ -72,7 +71,7 @@ pub fn versions<'a>(
     installed.iter().filter(|have| have.is_of(package)).map(|have| have.evr.as_str())
 }
 
-/// The newest version of `name`, if there is one.
+/// Returns the newest installed version of the package `name` that is compatible with `arch`.
 #[must_use]
 pub fn newest<'a>(installed: &'a [Installed], name: &str, arch: &str) -> Option<&'a Installed> {
     let same = installed.iter().filter(|have| have.name == name);
@@ -80,26 +79,28 @@ pub fn newest<'a>(installed: &'a [Installed], name: &str, arch: &str) -> Option<
     fits.max_by(|a, b| version::compare(&a.evr, &b.evr))
 }
 
-/// Is a package there, and not in the version that it takes the place of?
+/// Returns whether the new version of `package` is installed and the version that it replaces is
+/// not.
 #[must_use]
 pub fn has_come(installed: &[Installed], package: &PackageChange) -> bool {
     let has = |evr: &String| versions(installed, package).any(|have| have == evr);
     has(&package.to) && !package.from.as_ref().is_some_and(has)
 }
 
-/// Is nothing there of what a plan's package was?
+/// Returns whether the plan's version of `package` is not installed.
 #[must_use]
 pub(crate) fn has_gone(installed: &[Installed], package: &PackageChange) -> bool {
     versions(installed, package).all(|have| have != package.to)
 }
 
-/// `name-evr.arch`
+/// Returns `name-evr.arch` of an installed package.
 #[must_use]
 pub(crate) fn full_name(have: &Installed) -> String {
     format!("{}-{}.{}", have.name, have.evr, have.arch)
 }
 
-/// How what is there differs from what must be, one sentence each.
+/// Compares the packages installed `now` with the `expected` ones, and returns one sentence for
+/// each difference.
 #[must_use]
 pub fn differences(expected: &BTreeSet<String>, now: &[Installed]) -> Vec<String> {
     let now: BTreeSet<String> = now.iter().map(full_name).collect();
@@ -108,8 +109,9 @@ pub fn differences(expected: &BTreeSet<String>, now: &[Installed]) -> Vec<String
     lacks.chain(more).collect()
 }
 
-/// What is wrong with the packages of a plan that was installed, or tried: empty when each is there at the
-/// plan's version or a newer one; if `expected` allows, also when all are what they were before.
+/// Checks a plan's packages after an installation attempt, and returns one sentence for each
+/// problem. There is none if each package is at the plan's version or newer, or if `expected`
+/// allows a rollback and all are at their previous versions.
 #[must_use]
 pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
     if expected == Expected::InstalledOrUndone
@@ -137,12 +139,12 @@ pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec
 fn is_undone(installed: &[Installed], package: &PackageChange) -> bool {
     match &package.from {
         Some(from) => versions(installed, package).eq([from.as_str()]),
-        // It may be the kernel that runs.
+        // A new package may stay after a rollback, because it may be the running kernel.
         None => true,
     }
 }
 
-/// The newest version of everything, by `name:arch`.
+/// Returns the newest installed version of each package, keyed by `name:arch`.
 #[must_use]
 pub(crate) fn by_name(installed: Vec<Installed>) -> BTreeMap<String, String> {
     let mut newest: BTreeMap<String, String> = BTreeMap::new();
@@ -155,7 +157,7 @@ pub(crate) fn by_name(installed: Vec<Installed>) -> BTreeMap<String, String> {
     newest
 }
 
-/// The packages that have these files, by file; what none has is left out.
+/// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
 pub async fn owners(
     layout: &Layout,
     files: &[String],

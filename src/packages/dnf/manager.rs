@@ -1,4 +1,5 @@
-//! dnf and rpm as the package manager of a system.
+//! Implements [`PackageManager`] for dnf and rpm by delegating to the other modules of this
+//! backend.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,14 +18,13 @@ use crate::{
     plans::{Outcome, Way},
 };
 
-/// dnf and rpm, and the system they look after.
+/// The [`PackageManager`] for systems that use dnf and rpm.
 #[derive(Debug)]
 pub struct Dnf<'l> {
     layout: &'l Layout,
 }
 
 impl<'l> Dnf<'l> {
-    /// Those of a system.
     #[must_use]
     pub fn new(layout: &'l Layout) -> Self {
         Self { layout }
@@ -35,7 +35,7 @@ impl PackageManager for Dnf<'_> {
     fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
         if wish.release.is_some() {
             let said =
-                "a release of a channel has packages of Debian: unset channel.name".to_owned();
+                "release channels provide only Debian packages: unset channel.name".to_owned();
             let refused = PackageError::Said { doing: "choosing packages", said };
             return std::future::ready(Err(refused)).boxed();
         }

@@ -1,15 +1,20 @@
-//! rpm packages: what to install, an exact stage of it, and the transaction that installs it.
+//! The dnf and rpm backend: selects updates, stages exactly those packages, and installs or rolls
+//! them back.
 //!
-//! dnf (version 4) and rpm are run as programs. What their behaviour asks for:
+//! dnf (version 4) and rpm run as child processes. Their behaviour shapes this module:
 //!
-//! - The metadata of a check is our own; nobody's cache is touched.
-//! - dnf has no output for programs of what it would do: its table is read ([`table`]), and a word in
-//!   it that is not known is an error.
-//! - dnf does not hash a file it is given, nor look at its signature. We do, before each use.
-//! - `dnf upgrade FILES` keeps the reason each package was installed for, and takes what is new as a
-//!   dependency. rpm alone would leave what is new without a reason, `dnf install` as the user's wish.
-//! - dnf calls a transaction complete whose `%post` has failed. Its log says so, and we read that.
-//! - rpm writes a package down before its old version is gone: cut off in between, both are there.
+//! - Update checks use a private metadata cache, so the system's cache is not touched.
+//! - dnf has no machine-readable output for a planned transaction, so its table is parsed
+//!   ([`table`]). Anything unknown in the table is an error.
+//! - dnf verifies neither the digest nor the signature of a local file, so lockkeeper does before
+//!   each use.
+//! - `dnf upgrade FILES` keeps each package's install reason, and marks new packages as
+//!   dependencies. Plain rpm would give new packages no reason, and `dnf install` would mark them
+//!   as user-installed.
+//! - dnf reports success even if a `%post` scriptlet failed, so its log is searched for such
+//!   failures.
+//! - rpm records a new version before it erases the old one. After an interruption, both are
+//!   installed.
 
 mod course;
 mod download;

@@ -1,4 +1,5 @@
-//! What is new in a package of a plan, and what of the plan needs it.
+//! Reads changelogs and dependencies from the staged rpm files, to show administrators the details
+//! of a plan.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,12 @@ use lockkeeper_host::layout::Layout;
 use super::{course::Course, program};
 use crate::{News, PackageError, plans};
 
-/// A package may have a long past; nobody reads more of it.
+/// Maximum length of the changelog that is returned for one package. A full history can be much
+/// longer.
 const MOST: usize = 64 * 1024;
 
-/// From the staged package itself; `None` when it has no changelog.
+/// Reads the new changelog entries from a staged rpm file. Returns `None` if the file is missing or
+/// has none.
 pub async fn of(
     layout: &Layout,
     id: &PlanId,
@@ -26,8 +29,8 @@ pub async fn of(
     Ok(Some(News { text, urgency: None }).filter(|news| !news.text.trim().is_empty()))
 }
 
-/// The entries above the one of `from`. An entry's first line ends with the version, mostly without
-/// the epoch and the distribution's part of the release.
+/// Returns the changelog entries that are newer than version `from`. An entry's first line ends
+/// with its version, usually without the epoch and the distribution tag.
 fn news(text: &str, from: Option<&str>) -> String {
     let from = from.map(|from| from.split_once(':').map_or(from, |(_, rest)| rest));
     let is_old = |line: &str| {
@@ -48,7 +51,8 @@ fn news(text: &str, from: Option<&str>) -> String {
     kept
 }
 
-/// What in a staged plan requires or recommends a package, or what it provides.
+/// Returns the packages of a staged plan that require or recommend the package `name`, or anything
+/// that it provides.
 pub async fn needed_by(
     layout: &Layout,
     id: &PlanId,
@@ -68,7 +72,7 @@ pub async fn needed_by(
     Ok(names.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
 }
 
-/// What rpm says of the files of these packages.
+/// Queries the staged rpm files of `packages` with the rpm query format `format`.
 async fn ask(
     layout: &Layout,
     course: &Course,

@@ -1,4 +1,5 @@
-//! What the repositories have, by their metadata.
+//! Runs `dnf repoquery` on lockkeeper's private metadata, to find the available packages with their
+//! sizes and digests.
 
 use lockkeeper_host::layout::Layout;
 
@@ -7,24 +8,23 @@ use crate::PackageError;
 
 const FORMAT: &str = "%{name}\\t%{arch}\\t%{evr}\\t%{reponame}\\t%{downloadsize}\\t%{chksum}\\n";
 
-/// A package of a repository.
+/// A package version that a dnf repository offers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
-    /// Its architecture.
     pub arch: String,
     /// Epoch (unless it is 0), version and release.
     pub evr: String,
     /// Id of the repository.
     pub repository: String,
-    /// Size of its file in bytes.
+    /// Size of the rpm file in bytes.
     pub size: u64,
-    /// SHA-256 of its file; `None` when the repository gives another kind of digest.
+    /// SHA-256 of the rpm file, or `None` if the repository uses another digest algorithm.
     pub sha256: Option<String>,
 }
 
-/// Those with these names (`name-evr.arch`); what is excluded is among them.
+/// Looks up packages in the repositories by `name-evr.arch`. Excluded packages are found, too.
 pub async fn named(
     layout: &Layout,
     names: impl IntoIterator<Item = String>,
@@ -36,7 +36,7 @@ pub async fn named(
     query(layout, names).await
 }
 
-/// The newest version of each installed package that has a newer one; what is excluded is among them.
+/// Returns the newest available version of each upgradable package, including excluded packages.
 pub async fn newer(layout: &Layout) -> Result<Vec<Offer>, PackageError> {
     query(layout, ["--upgrades", "--latest-limit=1"].map(str::to_owned).into()).await
 }
@@ -47,7 +47,7 @@ async fn query(layout: &Layout, arguments: Vec<String>) -> Result<Vec<Offer>, Pa
     let done = query.args(arguments).finish().await?;
     if !done.status.success() {
         let said = program::complaint(&done);
-        return Err(PackageError::Said { doing: "asking what the repositories have", said });
+        return Err(PackageError::Said { doing: "querying the repositories", said });
     }
     parse(&done.stdout)
 }
@@ -76,8 +76,8 @@ fn parse(text: &str) -> Result<Vec<Offer>, PackageError> {
         .collect()
 }
 
-/// Reads a digest as dnf prints it: a Python tuple of its kind and its bytes, `(2, b'\xfc…')`. Of its
-/// kinds only SHA-256 has 32 bytes.
+/// Parses a digest as dnf prints it: a Python tuple of algorithm and bytes, `(2, b'\xfc…')`.
+/// SHA-256 is recognized by its length, as no other algorithm of dnf has 32 bytes.
 fn sha256(text: &str) -> Option<String> {
     let (_, bytes) = text.strip_prefix('(')?.strip_suffix(')')?.split_once(", b")?;
     let quote = bytes.chars().next().filter(|quote| matches!(quote, '\'' | '"'))?;
@@ -93,7 +93,7 @@ fn sha256(text: &str) -> Option<String> {
     (found.len() == 32).then(|| lockkeeper_core::digest::hex(&found))
 }
 
-/// What stands behind a backslash in a Python bytes literal, as `repr` writes it.
+/// Decodes the escape sequence after a backslash in a Python bytes literal, as `repr` writes it.
 fn escaped(letters: &mut std::str::Chars<'_>) -> Option<u8> {
     Some(match letters.next()? {
         'n' => b'\n',
@@ -118,7 +118,7 @@ mod tests {
     fn a_digest_is_read_from_pythons_words() {
         let offers = parse(OFFERS).unwrap();
         let digests: Vec<String> = offers.into_iter().filter_map(|offer| offer.sha256).collect();
-        // from sha256sum(1)
+        // The expected values come from sha256sum(1).
         let expected: Vec<&str> =
             include_str!("../../../tests/fixtures/dnf/debian-12/sha256sum.txt")
                 .lines()

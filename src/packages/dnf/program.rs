@@ -1,4 +1,5 @@
-//! How dnf and rpm are called.
+//! Builds the dnf and rpm commands for the managed system, and extracts error messages from their
+//! output.
 
 use lockkeeper_host::{
     command::{Command, Finished, last_lines},
@@ -7,7 +8,7 @@ use lockkeeper_host::{
 
 use crate::{PackageError, durable};
 
-/// dnf, on the system looked after, with its own cache and the repositories as they are.
+/// Returns a dnf command for the managed system, with the system's own cache and repositories.
 pub fn dnf(layout: &Layout) -> Command {
     let dnf = on(layout, "dnf").arg("-y");
     if layout.is_running_system() {
@@ -16,7 +17,7 @@ pub fn dnf(layout: &Layout) -> Command {
     dnf.arg(format!("--installroot={}", layout.root().display()))
 }
 
-/// dnf with metadata of our own, and its log there, too.
+/// Returns a dnf command that keeps its metadata and its log in lockkeeper's state directory.
 pub(crate) fn with_our_metadata(layout: &Layout) -> Result<Command, PackageError> {
     let log = layout.metadata().join("log");
     durable::folder(&log)?;
@@ -27,15 +28,16 @@ pub(crate) fn with_our_metadata(layout: &Layout) -> Result<Command, PackageError
     Ok(dnf
         .arg(format!("--setopt=cachedir={}", layout.metadata().display()))
         .arg(format!("--setopt=logdir={}", log.display()))
-        // A repository that does not answer might have had the update that matters.
+        // Fail if a repository is unavailable: it might offer an important update.
         .arg("--setopt=*.skip_if_unavailable=False"))
 }
 
-/// For a download: the metadata is good as it is.
+/// The dnf option that keeps cached metadata from being refreshed during a download.
 pub(crate) const AS_IT_IS: &str = "--setopt=*.metadata_expire=-1";
 
-/// dnf with no repository but the files it is given. It does not wait for another one, and removes
-/// nothing by itself: neither what nobody needs any more, nor the oldest kernel.
+/// Returns a dnf command with all repositories disabled, so that it uses only the files passed to
+/// it. It does not wait for another dnf, and removes neither unneeded dependencies nor the oldest
+/// kernel.
 pub(crate) fn offline(layout: &Layout) -> Command {
     dnf(layout).args([
         "--disablerepo=*",
@@ -45,20 +47,23 @@ pub(crate) fn offline(layout: &Layout) -> Command {
     ])
 }
 
-/// dnf's exit status when another one is at work.
+/// dnf's exit status when another dnf holds the lock.
 pub const LOCKED: i32 = 200;
 
-/// rpm, or a program of its family, on the system looked after.
+/// Returns a command that runs `name` (rpm, or a related tool such as rpmkeys) on the managed
+/// system.
 pub fn rpm(layout: &Layout, name: &str) -> Command {
     let rpm = on(layout, name);
     if layout.is_running_system() { rpm } else { rpm.arg("--root").arg(layout.root()) }
 }
 
-/// rpm's configuration is the system's own, also from outside of it.
+/// Returns a command for `name` that uses the managed system's rpm configuration, even if that
+/// system is not the running one.
 fn on(layout: &Layout, name: &str) -> Command {
     let mut command = Command::new(name);
     if !layout.with_services() {
-        // systemctl then does nothing but enable and disable: ENVIRONMENT.md of systemd.
+        // With this variable, systemctl only enables and disables units (see systemd's
+        // ENVIRONMENT.md).
         command = command.env("SYSTEMD_OFFLINE", "1");
     }
     let config = layout.at("usr/lib/rpm");
@@ -68,7 +73,8 @@ fn on(layout: &Layout, name: &str) -> Command {
     command.env("RPM_CONFIGDIR", config)
 }
 
-/// What it said, short: its errors, else its last words.
+/// Returns a short error message from a finished dnf command: its `Error:` lines, or else its last
+/// lines of output.
 pub fn complaint(done: &Finished) -> String {
     let errors: Vec<&str> =
         done.stderr.lines().filter_map(|line| line.strip_prefix("Error: ")).collect();
@@ -78,13 +84,13 @@ pub fn complaint(done: &Finished) -> String {
     }
 }
 
-/// Only the dnf whose words we know: dnf 5 prints others.
+/// Fails unless dnf is version 4. The output of dnf 5 differs and cannot be parsed.
 pub async fn known(layout: &Layout) -> Result<(), PackageError> {
     let version = on(layout, "dnf").arg("--version").output().await?;
     let version = version.lines().next().unwrap_or_default();
     if version.starts_with("4.") {
         return Ok(());
     }
-    let said = format!("dnf 4 is known here, and this is {version:?}");
-    Err(PackageError::Said { doing: "asking dnf", said })
+    let said = format!("only dnf 4 is supported, but this is {version:?}");
+    Err(PackageError::Said { doing: "checking dnf's version", said })
 }

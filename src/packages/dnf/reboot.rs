@@ -1,13 +1,13 @@
-//! Does what is installed wait for a reboot? By what `dnf needs-restarting -r` asks: was anything
-//! installed since this boot that every process is made of?
+//! Decides whether an rpm system needs a reboot. Like `dnf needs-restarting -r`, it checks whether
+//! a core package such as the kernel or glibc was installed since this boot.
 
 use lockkeeper_core::{error::chain, packages::plan, workloads::health::Evidence};
 use lockkeeper_host::{boot::is_container, clock, layout::Layout};
 
 use super::installed::{self, Installed};
 
-/// The packages that were installed since this boot and are in use until the next. In a container
-/// kernels and microcode are its host's.
+/// Reports the packages that were installed since this boot and take effect only after a reboot.
+/// Kernels and microcode do not count in a container, which uses its host's.
 pub async fn evidence(layout: &Layout) -> Evidence {
     let up = i64::try_from(clock::since_boot().as_secs()).unwrap_or(i64::MAX);
     let booted = clock::wall().as_second().saturating_sub(up);

@@ -1,4 +1,5 @@
-//! rpm after an interruption: finishing what it had begun.
+//! Recovers from an interrupted rpm transaction: reinstalls half-installed packages and removes
+//! rpm's temporary files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +17,12 @@ use super::{
 };
 use crate::{PackageError, log::Log};
 
-/// Finishes what a transaction that was cut off has begun: a package that is there beside the version
-/// it replaces is installed once more, and rpm erases the other one. `resumed`: so is whatever is
-/// there already, since nobody can tell which of its scripts have run, and of which version each of
-/// its files is. Answers whether there was anything to do.
+/// Finishes an interrupted transaction, and returns whether there was anything to do.
+///
+/// A package that is installed alongside the version it replaces is reinstalled, which makes rpm
+/// erase the other version. If `resumed`, every package that is already at its target version is
+/// reinstalled too, because it is unknown which of its scriptlets have run and which version each
+/// of its files has.
 pub async fn repair(
     layout: &Layout,
     course: &Course,
@@ -33,23 +36,23 @@ pub async fn repair(
     };
     let due: Vec<&PackageChange> = course.comes.iter().filter(is_due).collect();
     for package in &due {
-        tracing::warn!("finishing {}, which was cut off", course::name(package));
+        tracing::warn!("finishing the interrupted installation of {}", course::name(package));
         let mode = if package.from.is_some() { "-U" } else { "-i" };
         let rpm = program::rpm(layout, "rpm").args([mode, "--replacepkgs", "--oldpackage"]);
-        // What it needs comes with the rest.
+        // Skip the dependency check: the rest of the transaction installs the dependencies.
         let rpm = rpm.args(["--nodeps", "-v"]).arg(course.file(package));
         let status = rpm.run_apart(&log.file).await?;
         if !status.success() {
             let said = format!("rpm could not install {} again", course::name(package));
-            return Err(PackageError::Said { doing: "finishing what was cut off", said });
+            return Err(PackageError::Said { doing: "finishing an interrupted transaction", said });
         }
     }
     Ok(!due.is_empty())
 }
 
-/// Removes what rpm was writing when it was cut off: the files of these packages under the names they
-/// have until they are whole, `FILE;69679a3d`. Where the clock gives the same number again, rpm would
-/// stumble over them.
+/// Removes the temporary files (`FILE;69679a3d`) that an interrupted rpm left for these packages.
+/// The suffix comes from the clock, and rpm fails on a leftover file if the same suffix occurs
+/// again.
 pub async fn sweep(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageError> {
     let packages: Vec<&PathBuf> = packages.iter().filter(|path| path.exists()).collect();
     if packages.is_empty() {
@@ -75,7 +78,7 @@ pub async fn sweep(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageE
     Ok(())
 }
 
-/// The name that a file was to have.
+/// Returns the final name of one of rpm's temporary files, or `None` if `name` is not one.
 fn unfinished(name: &str) -> Option<&str> {
     let (name, mark) = name.rsplit_once(';')?;
     let is_mark = mark.len() == 8 && mark.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));

@@ -1,4 +1,5 @@
-//! What should this node install? The answer of dnf, as an exact set with digests.
+//! The update check for dnf: lets dnf resolve the upgrade under the selection rules, and turns the
+//! result into a plan with exact versions and digests.
 
 use std::collections::BTreeMap;
 
@@ -17,30 +18,32 @@ use super::{
 };
 use crate::{PackageError, Resolved, Wanted};
 
-/// Each round excludes one version more of some package; more than these a repository never has.
+/// Maximum number of times that dnf resolves the upgrade again. Each round excludes at least one
+/// more version of a package, and no repository has more versions than this.
 const ROUNDS: usize = 50;
 const DOING: &str = "resolving the upgrade";
 
-/// What dnf would do, and what of it the rules refused on the way there.
+/// The transaction that dnf proposes, and the versions that the selection rules rejected along the
+/// way.
 struct Search {
-    /// Without the rules.
+    /// The transaction that dnf proposes without any selection rules.
     all: Table,
-    /// With them.
+    /// The transaction that dnf proposes with the rejected versions excluded.
     found: Table,
-    /// What they refused, by `name-evr.arch`.
+    /// The versions that the selection rules rejected, keyed by `name-evr.arch`.
     refused: BTreeMap<String, (Row, Objection)>,
-    /// Only what an advisory on security names is wanted.
+    /// Only updates with a security advisory are selected.
     security: bool,
 }
 
-/// Refreshes the metadata and says what to install by it. What the system excludes or locks is
-/// respected; nothing is ever removed or replaced by an older version.
+/// Refreshes the metadata and determines the updates to install. The system's excludes and version
+/// locks are respected. No package is ever removed or downgraded.
 pub async fn resolve(layout: &Layout, wish: &Wanted) -> Result<Resolved, PackageError> {
     program::known(layout).await?;
     if wish.packages.removals == Removals::Allow {
         return Err(PackageError::NoRemovals);
     }
-    // No repository says that it is one for security; its advisories do.
+    // dnf has no security repositories. Security updates are identified by advisories instead.
     let security = wish.packages.origins == Origins::Security;
     let mut wish = wish.clone();
     if security {
@@ -55,7 +58,7 @@ pub async fn resolve(layout: &Layout, wish: &Wanted) -> Result<Resolved, Package
     Ok(Resolved { plan, kept_back })
 }
 
-/// Every repository must answer.
+/// Refreshes the private metadata. Fails if any repository is unavailable.
 async fn refresh(layout: &Layout) -> Result<(), PackageError> {
     let refresh = program::with_our_metadata(layout)?.args(["-q", "--refresh", "makecache"]);
     let done = refresh.online().finish().await?;
@@ -66,7 +69,8 @@ async fn refresh(layout: &Layout) -> Result<(), PackageError> {
     }
 }
 
-/// Lets dnf resolve until the rules have nothing against its answer: what they refuse is excluded.
+/// Runs dnf's resolver repeatedly, excluding the versions that the rules reject, until they accept
+/// its result.
 async fn search(
     layout: &Layout,
     rules: &Rules,
@@ -87,7 +91,7 @@ async fn search(
         let excluded: Vec<&String> = search.refused.keys().collect();
         search.found = simulate(layout, security, &excluded).await?;
     }
-    let said = "dnf goes on to propose what is excluded".to_owned();
+    let said = "dnf keeps proposing excluded packages".to_owned();
     Err(PackageError::Said { doing: DOING, said })
 }
 
@@ -104,7 +108,7 @@ async fn simulate(
     let mut upgrade = program::with_our_metadata(layout)?.args([
         "-C",
         "--assumeno",
-        // One package that cannot have its newest version does not keep the others back.
+        // Do not let a package whose newest version is uninstallable block the other updates.
         "--setopt=best=False",
         "--setopt=installonly_limit=0",
     ]);
@@ -113,7 +117,7 @@ async fn simulate(
     }
     upgrade = upgrade.args(excluded.iter().map(|name| format!("--exclude={name}")));
     let done = upgrade.arg("upgrade").finish().await?;
-    // To say no for us is no success.
+    // With `--assumeno`, dnf exits with an error even though it resolved the upgrade.
     let refused = done.stderr.lines().any(|line| line == "Operation aborted.");
     if done.status.success() || refused {
         return table::parse(&done.stdout);
@@ -121,7 +125,8 @@ async fn simulate(
     Err(PackageError::Said { doing: DOING, said: program::complaint(&done) })
 }
 
-/// What the rules have against these, and what goes against our promises.
+/// Returns the proposed versions that the rules reject, or that would downgrade or remove a
+/// package.
 async fn refused(
     layout: &Layout,
     rules: &Rules,
@@ -144,7 +149,7 @@ async fn refused(
                 return Some(Objection::new(Code::Downgrade, "dnf would install an older version"));
             }
             let gone = row.replaces.join(", ");
-            let text = format!("it would have {gone} removed");
+            let text = format!("it would remove {gone}");
             (!gone.is_empty()).then(|| Objection::new(Code::Removes, text))
         };
         rules.objection(candidate).or_else(promise).map(|why| (row.clone(), why))
@@ -152,7 +157,8 @@ async fn refused(
     Ok(found.comes().filter_map(objection).collect())
 }
 
-/// A repository has nothing but its id.
+/// Describes a dnf repository as an archive for origin patterns. Its id, the only field available,
+/// becomes the origin.
 fn release(offer: &Offer) -> Release {
     Release { origin: offer.repository.clone(), ..Release::default() }
 }
@@ -183,7 +189,7 @@ async fn plan(
     Ok(Plan::new(new.chain(newer).collect::<Result<_, PackageError>>()?))
 }
 
-/// What has a newer version and is not in the plan, each with its reason.
+/// Returns the packages that have a newer version but are not in the plan, each with the reason.
 async fn kept_back(
     layout: &Layout,
     search: &Search,
@@ -220,18 +226,18 @@ async fn kept_back(
 }
 
 impl Search {
-    /// Why a newer version was not taken that the rules have nothing against.
+    /// Explains why dnf did not select a newer version that the selection rules allow.
     fn reason(&self, offer: &Offer) -> Objection {
         let among = |mut rows: std::slice::Iter<'_, Row>| rows.any(|row| is_of(offer, row));
         if among(self.all.skips.iter()) {
-            return Objection::new(Code::Unmet, "what it depends on cannot be had");
+            return Objection::new(Code::Unmet, "its dependencies are not available");
         }
         if !self.all.comes().any(|row| is_of(offer, row)) {
-            let text = "dnf is told to leave it (excludepkgs, dnf versionlock, or a module)";
+            let text = "dnf is configured to exclude it (excludepkgs, dnf versionlock, or a module)";
             return Objection::new(Code::Held, text);
         }
         if self.security && !among(self.found.skips.iter()) {
-            return Objection::new(Code::Origin, "no advisory on security names it");
+            return Objection::new(Code::Origin, "it has no security advisory");
         }
         Objection::new(Code::Needs, "it needs a package that is kept back")
     }

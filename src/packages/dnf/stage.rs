@@ -1,5 +1,5 @@
-//! Staging: downloads a plan, verifies every byte and signature, and proves that it can be applied
-//! offline.
+//! Staging for dnf: downloads a plan's packages, verifies their digests and signatures, and tests
+//! that they can be installed offline.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{
     plans,
 };
 
-/// Are the stage of a plan and the rollback of it as they were made?
+/// Returns whether the plan's staged packages and its saved rollback are still intact.
 pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
     let Ok(Some(back)) = plans::way_back(layout, &plan.id) else { return false };
     back.is_of(plan)
@@ -27,11 +27,12 @@ pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
         && verify(layout, &plan.id, &Course::back(layout, plan, &back, "")).await.is_ok()
 }
 
-/// Fills the stage of a plan, and secures the rollback of it.
+/// Downloads, verifies and tests a plan's packages, and prepares its rollback.
 pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), PackageError> {
     let earlier = way_back::survey(layout, plan).await?;
     let bytes = earlier.iter().map(|p| p.size).fold(plan.download_bytes(), u64::saturating_add);
-    // What the system needs rpm itself adds up, in its test.
+    // Check only the space for downloads. rpm's transaction test checks the space for the
+    // installation.
     if let Some(lack) = file_system::lack(vec![Need::new(layout.plans(), bytes)])? {
         return Err(PackageError::Space { lack, remedies: Vec::new() });
     }
@@ -47,7 +48,7 @@ pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), PackageError> {
     way_back::secure(layout, plan, earlier).await
 }
 
-/// Removes all that a stage consists of; the plan's documents stay.
+/// Deletes a plan's staged packages and its rollback. The plan's state files are kept.
 pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     plans::withdraw(layout, id)?;
     let dir = layout.plan(id);
@@ -55,8 +56,8 @@ pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     plans::discard_rollback(layout, id)
 }
 
-/// Compares every file of a course with what it should be, size, digest and name, and has rpm check
-/// its signature by the keys that the system trusts; one without a signature is not good.
+/// Verifies the size, digest and package name of every file of a changeset, and has rpm check its
+/// signature against the system's trusted keys. An unsigned file is rejected.
 pub async fn verify(layout: &Layout, id: &PlanId, course: &Course) -> Result<(), PackageError> {
     if course.comes.is_empty() {
         return Ok(());
@@ -75,32 +76,33 @@ pub async fn verify(layout: &Layout, id: &PlanId, course: &Course) -> Result<(),
     check_signatures(layout, course).await?.map_or(Ok(()), |why| Err(damaged(why.to_string())))
 }
 
-/// Has dnf show that the stage alone, without network, gives exactly what the plan still lacks, and
-/// rpm that nothing is in the way: dependencies, files of others, room on the disk.
+/// Runs a test transaction. dnf must install exactly the rest of the plan from the staged files,
+/// without network access, and rpm must find no problem with dependencies, file conflicts or disk
+/// space.
 pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), PackageError> {
     let rest = Course::there(layout, plan).rest(&installed::query(layout).await?);
     match test(layout, &rest).await? {
         Test::Exact => Ok(()),
         Test::Locked => Err(PackageError::Said {
             doing: "testing the stage",
-            said: "another dnf is at work".to_owned(),
+            said: "another dnf is running".to_owned(),
         }),
         Test::Differs(why) => Err(PackageError::Differs { id: plan.id.clone(), why }),
     }
 }
 
-/// What dnf says to a course.
+/// The result of a dnf test transaction for a changeset.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Test {
-    /// It would do that, and nothing else.
+    /// dnf would carry out exactly the changeset.
     Exact,
-    /// Another dnf is at work.
+    /// Another dnf holds the lock.
     Locked,
-    /// It would do something else, or nothing.
+    /// dnf would do something other than the changeset, or would fail. The string explains which.
     Differs(String),
 }
 
-/// Has dnf do everything but the transaction itself.
+/// Runs a changeset as a dnf test transaction (`tsflags=test`), which changes no packages.
 pub(super) async fn test(layout: &Layout, course: &Course) -> Result<Test, PackageError> {
     if course.is_empty() {
         return Ok(Test::Exact);
@@ -116,7 +118,7 @@ pub(super) async fn test(layout: &Layout, course: &Course) -> Result<Test, Packa
         return Ok(Test::Differs(if nothing {
             says(&done)
         } else {
-            format!("dnf would go {why}")
+            format!("dnf would proceed {why}")
         }));
     }
     let passed = done.status.success() && done.stdout.contains("Transaction test succeeded.");
@@ -127,7 +129,7 @@ fn says(done: &Finished) -> String {
     format!("dnf says: {}", program::complaint(done))
 }
 
-/// How a table differs from a course; `None` when it is exactly that.
+/// Describes how dnf's proposed transaction differs from a changeset. Returns `None` if they match.
 fn difference(course: &Course, found: &Table) -> Option<String> {
     let names = |rows: &mut dyn Iterator<Item = &Row>| -> BTreeSet<String> {
         rows.map(|row| format!("{}-{}.{}", row.name, row.evr, row.arch)).collect()

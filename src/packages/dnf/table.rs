@@ -1,32 +1,32 @@
-//! The table in which dnf shows what it would do.
+//! Parses the table in which dnf shows a proposed transaction. dnf 4 has no machine-readable form
+//! of it.
 
 use crate::PackageError;
 
-/// One row of it.
+/// One package in dnf's transaction table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Package, without architecture.
+    /// Package name, without architecture.
     pub name: String,
-    /// Its architecture.
     pub arch: String,
     /// Epoch (unless it is 0), version and release.
     pub evr: String,
-    /// `name.arch` of the packages it would take the place of.
+    /// `name.arch` of the packages that this package would replace.
     pub replaces: Vec<String>,
 }
 
-/// What dnf would do.
+/// The transaction that dnf proposes, by section of its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// What comes beside what is there: new packages, and kernels.
+    /// Packages that are installed without replacing a version: new packages and kernels.
     pub installs: Vec<Row>,
-    /// What takes the place of an older version.
+    /// Packages that replace an older version.
     pub upgrades: Vec<Row>,
-    /// What takes the place of a newer version.
+    /// Packages that replace a newer version.
     pub downgrades: Vec<Row>,
-    /// What goes.
+    /// Packages that are removed.
     pub removes: Vec<Row>,
-    /// What cannot be had because of something else.
+    /// Packages that dnf skips because of conflicts or broken dependencies.
     pub skips: Vec<Row>,
 }
 
@@ -67,20 +67,21 @@ impl Table {
         }
     }
 
-    /// What would be there afterwards and is not now.
+    /// Returns all package versions that the transaction would add: installs, upgrades and
+    /// downgrades.
     pub fn comes(&self) -> impl Iterator<Item = &Row> {
         self.installs.iter().chain(&self.upgrades).chain(&self.downgrades)
     }
 }
 
-/// Reads dnf's output; one without a table is an empty one.
+/// Parses dnf's output. Output without a table yields an empty transaction.
 ///
 /// # Errors
-/// A section or a line that is not known.
+/// If the table has an unknown section or line.
 pub fn parse(output: &str) -> Result<Table, PackageError> {
     let mut table = Table::default();
     let mut section = None;
-    // After the second ruler; before it are words and the columns' names.
+    // The rows start after the second ruler. Before it are messages and the column headings.
     let mut body = output.lines().skip_while(|line| !is_ruler(line)).skip(1);
     body.by_ref().find(|line| is_ruler(line));
     for line in body.take_while(|line| *line != "Transaction Summary") {
@@ -99,7 +100,8 @@ pub fn parse(output: &str) -> Result<Table, PackageError> {
             let package = replaced.split_whitespace().next().ok_or_else(unknown)?;
             rows.last_mut().ok_or_else(unknown)?.replaces.push(package.to_owned());
         } else if line.starts_with("  ") {
-            // The rest of a row that was too wide: only its size may be there.
+            // Continuation of a row that was too wide. It holds at most the size, which is not
+            // needed.
             rows.last().ok_or_else(unknown)?;
         } else {
             let mut next = || words.next().map(str::to_owned).ok_or_else(unknown);
@@ -113,8 +115,8 @@ pub fn parse(output: &str) -> Result<Table, PackageError> {
     Ok(table)
 }
 
-/// What is passed on to other programs, and names a file: nothing that an option, a pattern or a path
-/// begins with, or is made of.
+/// Returns whether a field is safe to pass to other programs and to use in a file name: it cannot
+/// be mistaken for an option, a glob or a path.
 fn is_word(text: &str) -> bool {
     let first = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     first && text.chars().all(|c| c.is_ascii_alphanumeric() || "._+~^:-".contains(c))

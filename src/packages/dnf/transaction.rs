@@ -1,4 +1,5 @@
-//! The transaction, there or back: offline, and judged by rpm's own record.
+//! Installs or rolls back a staged plan with dnf, without network access. rpm's database, before
+//! and after, decides whether the transaction succeeded.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -21,22 +22,22 @@ use crate::{
     plans::{self, Outcome, Way},
 };
 
-/// Between two looks whether another dnf has ended.
+/// How often to check whether another dnf or rpm has released its lock.
 const PAUSE: Duration = Duration::from_secs(1);
-/// At most this many complaints are quoted.
+/// Maximum number of errors quoted in the reason for a failed transaction.
 const QUOTED: usize = 4;
 
-/// A transaction that may begin: everything has been verified.
+/// A dnf transaction that has passed all checks and may start.
 struct Ready {
     plan: Plan,
     course: Course,
-    /// See [`is_resumed`].
+    /// Whether an earlier attempt may have been interrupted. See [`is_resumed`].
     resumed: bool,
     log: Log,
 }
 
-/// One attempt. What an interrupted one has left is finished first. `lock_limit`: how long another dnf
-/// is waited for.
+/// Makes one attempt to install or roll back a plan. First finishes the work of an interrupted
+/// attempt. Waits up to `lock_timeout` for another dnf.
 pub async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -> Outcome {
     let refused = |reason| Outcome::Refused { reason };
     let deadline = Instant::now() + lock_limit;
@@ -50,7 +51,8 @@ pub async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duratio
     }
 }
 
-/// An error, or a refusal, means that nothing has been changed.
+/// Runs all checks that precede a transaction. Neither an error nor a refusal (the inner `Err`)
+/// changes the system.
 async fn prepare(
     layout: &Layout,
     id: &PlanId,
@@ -65,7 +67,7 @@ async fn prepare(
         Way::There => Course::there(layout, &plan),
         Way::Back => match plans::way_back(layout, id)?.filter(|back| back.is_of(&plan)) {
             Some(back) => Course::back(layout, &plan, &back, &kernel::running_release()),
-            None => return Ok(Err("the earlier versions were not secured".to_owned())),
+            None => return Ok(Err("the previous versions were not saved".to_owned())),
         },
     };
     stage::verify(layout, id, &course).await?;
@@ -82,7 +84,7 @@ async fn prepare(
     }
     for package in plan.packages.iter().filter(|_| way == Way::Back) {
         if course::is_kernel(package, &kernel::running_release()) {
-            tracing::warn!("{} stays: it is the kernel that runs", course::name(package));
+            tracing::warn!("keeping {}: it belongs to the running kernel", course::name(package));
         }
     }
     if let Some(why) = no_way(&plan, &course, &have) {
@@ -92,20 +94,22 @@ async fn prepare(
     Ok(Ok(Ready { plan, course, resumed, log }))
 }
 
-/// Was there an attempt of which nobody knows how far it came: an earlier one of this way, or of the way
-/// there that is rolled back? It may have left a package with files of both versions.
+/// Returns whether an earlier attempt stopped at an unknown point: either an attempt in the same
+/// direction, or the incomplete installation that is being rolled back. It may have left a package
+/// with files of both versions.
 fn is_resumed(layout: &Layout, id: &PlanId, way: Way) -> Result<bool, PackageError> {
     let there = plans::attempts(layout, id, Way::There)? > 0
         && plans::result(layout, id, Way::There)? != Some(Outcome::Complete);
     Ok(plans::attempts(layout, id, way)? > 1 || (way == Way::Back && there))
 }
 
-/// What whoever changes rpm's database locks.
+/// Returns the lock files that programs hold while they change rpm's database.
 pub(super) fn rpm_locks(layout: &Layout) -> [PathBuf; 2] {
     ["var/lib/rpm/.rpm.lock", "usr/lib/sysimage/rpm/.rpm.lock"].map(|path| layout.at(path))
 }
 
-/// Waits until nobody changes rpm's database. Answers with who still does.
+/// Waits until rpm's database is unlocked. If it is still locked at `deadline`, returns a sentence
+/// that names the holder.
 async fn await_rpm(layout: &Layout, deadline: Instant) -> Result<Option<String>, PackageError> {
     for path in rpm_locks(layout).iter().filter(|path| path.exists()) {
         while !locks::is_free(path)? {
@@ -118,12 +122,13 @@ async fn await_rpm(layout: &Layout, deadline: Instant) -> Result<Option<String>,
     Ok(None)
 }
 
-/// The first package that has neither the version it had when the plan was made nor the plan's.
+/// Describes the first package whose installed version is neither the plan's old version nor its
+/// new one.
 fn moved_on(plan: &Plan, have: &[Installed]) -> Option<String> {
     plan.packages.iter().find_map(|package| {
         let other =
             |version: &&str| *version != package.to && Some(*version) != package.from.as_deref();
-        // Beside a kernel there are others.
+        // A package without an old version may be a kernel, of which other versions stay installed.
         let other =
             installed::versions(have, package).find(other).filter(|_| package.from.is_some());
         let before = package.from.as_deref().unwrap_or_default();
@@ -135,9 +140,9 @@ fn moved_on(plan: &Plan, have: &[Installed]) -> Option<String> {
     })
 }
 
-/// The packages that have changed and that no course leads back for.
+/// Returns an error message if the plan has upgraded packages that the changeset cannot roll back.
 fn no_way(plan: &Plan, course: &Course, have: &[Installed]) -> Option<String> {
-    // What is new is removed, or stays as the kernel that runs.
+    // A new package needs no saved version: it is removed, or kept as the running kernel.
     let led = |p: &&PackageChange| {
         p.from.is_none() || course.comes.iter().any(|other| other.name == p.name)
     };
@@ -149,8 +154,8 @@ fn no_way(plan: &Plan, course: &Course, have: &[Installed]) -> Option<String> {
     (!names.is_empty()).then(|| format!("cannot roll back {}", names.join(", ")))
 }
 
-/// Goes through a course, after what an earlier attempt has left. An error means that something may have
-/// been changed.
+/// Repairs the remains of an earlier attempt, then carries out the changeset. After an error, the
+/// system may have been changed.
 async fn go(layout: &Layout, ready: &Ready, deadline: Instant) -> Result<Outcome, PackageError> {
     let Ready { course, log, .. } = ready;
     let mut touched = finish(layout, ready, ready.resumed).await?;
@@ -168,7 +173,7 @@ async fn go(layout: &Layout, ready: &Ready, deadline: Instant) -> Result<Outcome
         }
         let status = command(layout, &rest)?.run_apart(&log.file).await?;
         if status.code().is_none() && !killed {
-            tracing::warn!(%status, "dnf did not end by itself; finishing what it had begun");
+            tracing::warn!(%status, "dnf was killed by a signal; finishing its interrupted transaction");
             killed = true;
             finish(layout, ready, true).await?;
         } else if status.code() == Some(program::LOCKED) && Instant::now() < deadline {
@@ -181,7 +186,7 @@ async fn go(layout: &Layout, ready: &Ready, deadline: Instant) -> Result<Outcome
     }
     let wrong = installed::differences(&course.expected(&before), &after);
     let said = log.read_for_errors();
-    // Files may have changed where the record has not.
+    // Files may have changed even if rpm's database has not.
     touched |=
         killed || said.is_empty() || said.lines().any(|line| line.trim() == "Running transaction");
     Ok(judge(course.way, wrong, !touched && before == after, &said))
@@ -198,7 +203,8 @@ async fn finish(layout: &Layout, ready: &Ready, resumed: bool) -> Result<bool, P
     repair::repair(layout, course, &installed::query(layout).await?, resumed, log).await
 }
 
-/// What keeps dnf from doing exactly that; another dnf is waited for until `deadline`.
+/// Returns why dnf would not carry out exactly the changeset, if it would not. Waits for another
+/// dnf until `deadline`.
 async fn obstacle(
     layout: &Layout,
     course: &Course,
@@ -211,19 +217,21 @@ async fn obstacle(
                 return Ok(Some(format!("the system has changed since staging: {why}")));
             }
             Test::Locked if Instant::now() >= deadline => {
-                return Ok(Some("another dnf is at work".to_owned()));
+                return Ok(Some("another dnf is running".to_owned()));
             }
             Test::Locked => sleep(PAUSE).await,
         }
     }
 }
 
-/// `untouched`: nothing was begun.
+/// Derives a transaction's outcome from the `differences` to the expected packages and from its
+/// log. `untouched` means that the transaction has changed nothing.
 fn judge(way: Way, mut wrong: Vec<String>, untouched: bool, log: &str) -> Outcome {
     let said = complaints(log);
     if wrong.is_empty() {
         let failed: Vec<&str> = log.lines().filter(|line| is_failed_script(line)).collect();
-        // Of a version that is being left, or come back to, the record is all there is.
+        // A rollback is judged only by rpm's database, so failed scriptlets of either version do
+        // not count.
         if way == Way::Back || failed.is_empty() {
             return Outcome::Complete;
         }
@@ -241,14 +249,14 @@ fn judge(way: Way, mut wrong: Vec<String>, untouched: bool, log: &str) -> Outcom
     Outcome::Failed { reason }
 }
 
-/// `Error in POSTIN scriptlet in rpm package web` (dnf), `warning: %post(web-2-1.noarch) scriptlet
-/// failed, exit status 1` (rpm)
+/// Returns whether a log line reports a failed scriptlet: `Error in POSTIN scriptlet in rpm package
+/// web` (dnf), or `warning: %post(web-2-1.noarch) scriptlet failed, exit status 1` (rpm).
 fn is_failed_script(line: &str) -> bool {
     (line.starts_with("Error in ") && line.contains(" scriptlet in rpm package "))
         || line.contains(" scriptlet failed")
 }
 
-/// What dnf and rpm complained of.
+/// Extracts the first distinct error messages of dnf and rpm from a transaction log.
 fn complaints(log: &str) -> String {
     let mut said: Vec<&str> = Vec::new();
     for line in log.lines() {

@@ -1,8 +1,8 @@
-//! rpm's order of versions (rpm-version(7)).
+//! Compares rpm package versions as specified in rpm-version(7).
 
 use std::cmp::Ordering;
 
-/// Compares two `[epoch:]version-release`.
+/// Compares two versions of the form `[epoch:]version-release`.
 #[must_use]
 pub fn compare(a: &str, b: &str) -> Ordering {
     let (a, b) = (split(a), split(b));
@@ -10,7 +10,7 @@ pub fn compare(a: &str, b: &str) -> Ordering {
     epoch.then_with(|| part(a.1, b.1)).then_with(|| part(a.2, b.2))
 }
 
-/// The same without an epoch of 0, as dnf writes it.
+/// Strips an epoch of 0 from a version, as dnf does when it prints one.
 #[must_use]
 pub fn short(evr: &str) -> &str {
     evr.strip_prefix("0:").unwrap_or(evr)
@@ -22,14 +22,15 @@ fn split(evr: &str) -> (&str, &str, &str) {
     (epoch, version, release)
 }
 
-/// Digits of any length, by value.
+/// Returns a sort key that orders digit strings of any length by numeric value.
 fn number(digits: &str) -> (usize, &str) {
     let digits = digits.trim_start_matches('0');
     (digits.len(), digits)
 }
 
-/// Runs of digits and runs of letters count, `~` before the end, `^` after it and before anything
-/// else; what else there is separates them.
+/// Compares two version or release strings by their runs of digits and runs of letters. `~` sorts
+/// before the end of the string; `^` sorts after the end but before anything else. All other
+/// characters are separators.
 fn part(mut a: &str, mut b: &str) -> Ordering {
     let counts = |c: char| c.is_ascii_alphanumeric() || c == '~' || c == '^';
     loop {
@@ -50,7 +51,7 @@ fn part(mut a: &str, mut b: &str) -> Ordering {
             (Some(x), Some(y)) => match (x.is_ascii_digit(), y.is_ascii_digit()) {
                 (true, true) => number(take(&mut a, true)).cmp(&number(take(&mut b, true))),
                 (false, false) => take(&mut a, false).cmp(take(&mut b, false)),
-                // A number is newer than a word.
+                // A run of digits is newer than a run of letters.
                 (true, false) => Ordering::Greater,
                 (false, true) => Ordering::Less,
             },

@@ -1,7 +1,8 @@
-//! The rollback of a plan: the packages installed now, secured before anything is applied.
+//! Prepares the rollback of a plan for dnf: saves the rpm files of the installed versions during
+//! staging.
 //!
-//! rpm packages cannot be put together again from what is installed: what neither a repository nor the
-//! system's cache has any more cannot roll back to.
+//! An rpm package cannot be rebuilt from its installed files. A version that is in neither a
+//! repository nor the system's dnf cache therefore cannot be restored.
 
 use std::{fs, path::PathBuf};
 
@@ -20,7 +21,7 @@ use crate::{
     way_back::{Earlier, How, WayBack},
 };
 
-/// The earlier versions of a plan's packages that the repositories still have.
+/// Returns the currently installed versions of a plan's packages that the repositories still offer.
 pub(crate) async fn survey(
     layout: &Layout,
     plan: &Plan,
@@ -38,7 +39,8 @@ pub(crate) async fn survey(
     Ok(earlier.into_iter().filter_map(found).collect())
 }
 
-/// The way from the plan's version of a package to the one it replaces; its digest is not known yet.
+/// Returns the change from the plan's version of a package back to the version that it replaces,
+/// with an empty digest and size.
 fn earlier(package: &PackageChange) -> Option<PackageChange> {
     Some(PackageChange {
         from: Some(package.to.clone()),
@@ -49,8 +51,9 @@ fn earlier(package: &PackageChange) -> Option<PackageChange> {
     })
 }
 
-/// Secures the rollback of a plan, durably: from the repositories, else from the system's own cache.
-/// What cannot be had, or has no good signature, is written down, and no error.
+/// Saves the previous versions of a plan's packages durably, from the repositories or else from the
+/// system's dnf cache. A package that is unavailable or lacks a valid signature is recorded as
+/// missing, which is not an error.
 pub async fn secure(
     layout: &Layout,
     plan: &Plan,
@@ -87,7 +90,9 @@ pub async fn secure(
     plans::set_way_back(layout, &plan.id, &back)
 }
 
-/// `found`: what was had; its digest is known to be good. `lost`: why a repository did not give it.
+/// Checks the signature of a saved package, and returns how to restore it. `found` holds the saved
+/// file, whose digest is already verified. `download_error` says why the download from a repository
+/// failed.
 async fn how(
     layout: &Layout,
     package: &PackageChange,
@@ -110,8 +115,9 @@ async fn how(
     How::Missing { version, why }
 }
 
-/// Copies a package from dnf's cache to its place, if that has the very one that is installed: rpm keeps
-/// the digest of the header it was installed from, and that has the digests of all else.
+/// Copies a package from dnf's cache into the rollback, if the cached file is exactly the installed
+/// package. rpm stores the digest of the installed header, and the header holds the digests of all
+/// contents.
 async fn from_cache(
     layout: &Layout,
     course: &Course,
@@ -132,7 +138,7 @@ async fn from_cache(
     Ok(Some(PackageChange { sha256, size, origin: "cache".to_owned(), ..wanted }))
 }
 
-/// Its file in the cache that dnf keeps when it is told to (`keepcache`).
+/// Finds a package's rpm file in the system's dnf cache, which has it only if `keepcache` is set.
 fn cached(layout: &Layout, wanted: &PackageChange) -> Option<PathBuf> {
     let version = wanted.to.split_once(':').map_or(wanted.to.as_str(), |(_, version)| version);
     let name = format!("{}-{version}.{}.rpm", wanted.name, wanted.arch);

@@ -1,4 +1,5 @@
-//! What `/boot` has in it, where it is a file system that no snapshot covers.
+//! Hashes the contents of `/boot`. With LVM and ZFS the snapshot does not cover `/boot`, so a
+//! rollback must detect whether it has changed.
 
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
 
@@ -8,10 +9,10 @@ use sha2::{Digest as _, Sha256};
 use super::error::SnapshotError;
 use crate::durable;
 
-/// GRUB itself writes it, at each boot.
+/// The file that GRUB itself writes at each boot. It is left out of the digest of `/boot`.
 const OF_THE_LOADER: &str = "grubenv";
 
-/// One word for all files of a folder, by their names and their content.
+/// Returns one SHA-256 over the paths and contents of all files below a directory.
 pub(super) fn digest(folder: &Path) -> Result<String, SnapshotError> {
     let (mut entries, mut open) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(path) = open.pop() {

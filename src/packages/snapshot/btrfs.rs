@@ -1,4 +1,4 @@
-//! Taking a snapshot of a btrfs root, and going back to it.
+//! Takes a snapshot of a btrfs root, and rolls back to it by swapping subvolumes.
 
 use std::{fs, io, os::unix::fs::DirBuilderExt, path::Path};
 
@@ -13,8 +13,8 @@ use super::{
     top::{Mode, Top, delete, exchange, number, snapshot},
 };
 
-/// Takes a snapshot of the root before a plan, durably. Those of other plans are removed, but not one
-/// that may be needed yet.
+/// Takes a durable snapshot of the root before a plan is installed. First removes the snapshots of
+/// other plans, unless they may still be needed.
 pub(super) async fn take(
     layout: &Layout,
     id: &PlanId,
@@ -29,18 +29,18 @@ pub(super) async fn take(
     Ok(top.sync()?)
 }
 
-/// Has the next boot start a copy of the snapshot. Whether that is durable is the answer's own answer;
-/// an error: nothing has changed.
+/// Makes the next boot start a copy of the snapshot. An outer error means that nothing has changed.
+/// An inner error means that the subvolumes were swapped, but the swap could not be synced.
 pub(super) async fn go_back(
     layout: &Layout,
     id: &PlanId,
     root: &Subvolume,
 ) -> Result<Result<(), SnapshotError>, SnapshotError> {
-    // Where it cannot be synced, which of the two the next boot starts is not known.
+    // If the sync fails, it is unknown which of the two subvolumes the next boot starts.
     Ok(take_over(layout, id, root).await?.sync())
 }
 
-/// Gives a copy of the snapshot the root's name, unless it has it already.
+/// Swaps the root with a writable copy of the snapshot, unless that has been done already.
 async fn take_over(layout: &Layout, id: &PlanId, root: &Subvolume) -> Result<Top, SnapshotError> {
     let top = Top::mount(layout, &mounted(layout)?)?;
     let (named, aside) = (top.named(root), top.aside(id));
@@ -48,7 +48,7 @@ async fn take_over(layout: &Layout, id: &PlanId, root: &Subvolume) -> Result<Top
         let done = aside.exists() && number(&aside).await? == root.id;
         return if done { Ok(top) } else { Err(Unfit::Changed.into()) };
     }
-    // One that was cut off may have left its copy.
+    // An interrupted rollback may have left its copy behind.
     delete(&aside).await?;
     snapshot(&top.before(id), &aside, Mode::Writable).await?;
     nested::fill_in(&aside, &named)?;
@@ -57,8 +57,8 @@ async fn take_over(layout: &Layout, id: &PlanId, root: &Subvolume) -> Result<Top
     Ok(top)
 }
 
-/// Removes what there is of all plans but those on trial. What cannot be removed stays; the journal
-/// says why.
+/// Removes the subvolumes of all plans that are no longer in use, and any leftovers of the plan
+/// `current`. A failure is only logged, unless it concerns `current`.
 async fn prune(layout: &Layout, top: &Top, keep: &PlanId) -> Result<(), PackageError> {
     let entries = match fs::read_dir(top.folder()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -71,7 +71,7 @@ async fn prune(layout: &Layout, top: &Top, keep: &PlanId) -> Result<(), PackageE
             continue;
         }
         if let Err(error) = remove(top, &id, &entry.path()).await {
-            tracing::warn!("a snapshot stays in {}: {}", name.display(), chain(&error));
+            tracing::warn!("cannot remove the snapshot in {}: {}", name.display(), chain(&error));
             if id == *keep {
                 return Err(error.into());
             }
@@ -90,7 +90,7 @@ async fn remove(top: &Top, id: &PlanId, folder: &Path) -> Result<(), SnapshotErr
     fs::remove_dir(folder).map_err(SnapshotError::io("remove", folder))
 }
 
-/// A folder that only root enters.
+/// Creates a directory, and any missing parents, that only root may enter.
 fn folder(path: &Path) -> Result<(), SnapshotError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(SnapshotError::io("create", path))

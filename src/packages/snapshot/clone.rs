@@ -1,4 +1,4 @@
-//! Taking a snapshot of a root on ZFS, and going back to a copy of it.
+//! Takes a snapshot of a ZFS root, and rolls back by booting a clone of that snapshot.
 
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 use lockkeeper_host::layout::Layout;
@@ -14,16 +14,16 @@ use super::{
     zfs::{self, Pool, Shown},
 };
 
-/// Which file system is the root now, and what its pool has.
+/// Returns the name of the dataset that is mounted as the root, and the state of its pool.
 pub(super) async fn mounted(layout: &Layout) -> Result<(String, Pool), SnapshotError> {
     let name = source(layout)?.to_str().ok_or(Unfit::NotMounted)?.to_owned();
     let pool = zfs::pool(pool_of(&name)).await?;
     Ok((name, pool))
 }
 
-/// Takes a snapshot of the root before a plan, and remembers what `/boot` has in it. What there is of
-/// other plans is removed, but not what may be needed yet; a root that was gone back to gets the name
-/// of the one that was left for it.
+/// Takes a snapshot of the root before a plan is installed, and records the digest of `/boot`.
+/// First cleans up after an earlier rollback ([`finalize_rollback`]), and removes the snapshots of
+/// other plans unless they may still be needed.
 pub(super) async fn take(
     layout: &Layout,
     id: &PlanId,
@@ -36,8 +36,9 @@ pub(super) async fn take(
     Ok(Dataset { boot: Some(boot), ..root })
 }
 
-/// Has the next boot start a copy of the snapshot. An error: nothing has changed that the next boot
-/// would see. What ZFS has done is durable; what it said is not believed, but what it shows.
+/// Makes the next boot start a clone of the snapshot. An outer error means that nothing has changed
+/// for the next boot; an inner error means that the result is unknown. ZFS commands are durable.
+/// Success is judged by reading the pool's state again, not by the command's exit status.
 pub(super) async fn go_back(
     layout: &Layout,
     id: &PlanId,
@@ -55,7 +56,7 @@ pub(super) async fn go_back(
         return Err(Unfit::BootChanged.into());
     }
     match pool.named(&copy) {
-        // One that was cut off has left its copy.
+        // An interrupted rollback has left its clone behind.
         Some(old) if old.origin.as_ref() == Some(&before) && was_never_started(&copy).await? => {
             zfs::destroy(&copy).await?;
         }
@@ -71,12 +72,14 @@ pub(super) async fn go_back(
     }
 }
 
-/// Does the next boot start the copy, or has one done so?
+/// Returns whether the pool is set to boot the clone that rolls back plan `id`, or has already
+/// booted it.
 fn is_gone_back(root: &Dataset, pool: &Pool, id: &PlanId) -> bool {
     pool.next().is_some_and(|next| next.guid != root.guid && next.plan().as_ref() == Some(id))
 }
 
-/// [`super::left_behind`], for ZFS, which is asked only where a plan was rolled back.
+/// Implements [`super::rollback_awaiting_reboot`] for ZFS. Runs ZFS commands only if a plan with a
+/// ZFS snapshot was rolled back.
 pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     let zfs = |(id, root)| match root {
         Root::Zfs(root) => Some((id, root)),
@@ -93,10 +96,10 @@ pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, Snaps
     Ok(back.iter().find(left).map(|(id, _)| id.short().to_owned()))
 }
 
-/// Makes a root that was gone back to stand by itself, removes the one that was left for it, and gives
-/// it that one's name. After a power cut at any point what is left of this is done the next time; the
-/// next boot goes by the number of the root, and not by its name. What cannot be done is left as it
-/// is, and the journal says why.
+/// Cleans up after an earlier rollback: promotes the clone that is now the root, destroys the old
+/// root, and gives the clone the old root's name. If a power cut interrupts this, the next call
+/// does the rest; booting still works, because `bootfs` refers to the dataset by number, not by
+/// name. If a step fails, the datasets stay as they are and the reason is logged.
 async fn settle(layout: &Layout, root: Dataset) -> Result<Dataset, SnapshotError> {
     let pool = zfs::pool(root.pool()).await?;
     let shown = pool.numbered(root.guid).ok_or(Unfit::Changed)?;
@@ -105,7 +108,7 @@ async fn settle(layout: &Layout, root: Dataset) -> Result<Dataset, SnapshotError
         return Ok(root);
     }
     if let Err(error) = replace(&pool, shown, left, name).await {
-        tracing::warn!("the root that was left for {} stays: {}", shown.name, chain(&error));
+        tracing::warn!("cannot remove the old root that {} has replaced: {}", shown.name, chain(&error));
     }
     let pool = zfs::pool(root.pool()).await?;
     let shown = pool.numbered(root.guid).ok_or(Unfit::Changed)?;
@@ -114,7 +117,7 @@ async fn settle(layout: &Layout, root: Dataset) -> Result<Dataset, SnapshotError
 
 async fn replace(pool: &Pool, root: &Shown, left: u64, name: &str) -> Result<(), SnapshotError> {
     if let Some(left) = pool.numbered(left) {
-        // Somebody has given it another name to keep it, or looks into it.
+        // Keep the old root if an administrator has renamed or mounted it.
         let is_left = left.is_file_system() && left.name == name;
         if !is_left || zfs::value(&left.name, "mounted").await? != "no" {
             return Err(Unfit::InUse(left.name.clone()).into());
@@ -123,7 +126,8 @@ async fn replace(pool: &Pool, root: &Shown, left: u64, name: &str) -> Result<(),
             origin.split_once('@').is_some_and(|(dataset, _)| dataset == left.name)
         };
         if let Some(origin) = root.origin.as_ref().filter(of_left) {
-            // What was taken since would keep it, and all that was taken before would be the root's then.
+            // Newer snapshots would prevent destroying the old root, after the promotion had
+            // already moved all older snapshots to the new root.
             let newest = zfs::newest_snapshot(&left.name).await?;
             if newest.as_ref() != Some(origin) {
                 return Err(Unfit::InUse(newest.unwrap_or_default()).into());
@@ -138,8 +142,8 @@ async fn replace(pool: &Pool, root: &Shown, left: u64, name: &str) -> Result<(),
     zfs::forget_left(name).await
 }
 
-/// Removes the snapshots of all plans but those on trial. What cannot be removed stays; the journal
-/// says why.
+/// Removes the snapshots of all plans that are no longer in use, and any leftovers of the plan
+/// `current`. A failure is only logged, unless it concerns `current`.
 async fn prune(layout: &Layout, root: &Dataset, keep: &PlanId) -> Result<(), SnapshotError> {
     let pool = zfs::pool(root.pool()).await?;
     for id in pool.datasets.iter().filter_map(|shown| root.taken_for(shown)) {
@@ -147,7 +151,7 @@ async fn prune(layout: &Layout, root: &Dataset, keep: &PlanId) -> Result<(), Sna
             continue;
         }
         if let Err(error) = remove(&pool, root, &id).await {
-            tracing::warn!("the snapshot {} stays: {}", root.before(&id), chain(&error));
+            tracing::warn!("cannot remove the snapshot {}: {}", root.before(&id), chain(&error));
             if id == *keep {
                 return Err(error);
             }
@@ -156,12 +160,12 @@ async fn prune(layout: &Layout, root: &Dataset, keep: &PlanId) -> Result<(), Sna
     Ok(())
 }
 
-/// Nobody has written to a copy, and nobody looks into it.
+/// Returns whether a clone has never been written to and is not mounted.
 async fn was_never_started(copy: &str) -> Result<bool, SnapshotError> {
     Ok(zfs::value(copy, "written").await? == "0" && zfs::value(copy, "mounted").await? == "no")
 }
 
-/// Removes a snapshot, and a copy of it that was never started.
+/// Destroys a plan's snapshot, and its clone if that was never booted.
 async fn remove(pool: &Pool, root: &Dataset, id: &PlanId) -> Result<(), SnapshotError> {
     let before = root.before(id);
     let copy = pool.named(&root.copy(id)).filter(|copy| copy.origin.as_ref() == Some(&before));
@@ -174,9 +178,8 @@ async fn remove(pool: &Pool, root: &Dataset, id: &PlanId) -> Result<(), Snapshot
     zfs::destroy(&before).await
 }
 
-/// Removes the snapshot from before a plan that is confirmed: it takes the more room, the more of the
-/// root has changed since. One that was gone back to stays, with the root that was left, until the
-/// next plan.
+/// Destroys the snapshot of a confirmed plan, because it uses more space the more the root changes.
+/// After a rollback, the snapshot and the old root are kept until the next plan.
 pub(super) async fn free(id: &PlanId, root: &Dataset) -> Result<(), SnapshotError> {
     let pool = zfs::pool(root.pool()).await?;
     let is_root = |next: &Shown| next.guid == root.guid && next.name == root.dataset;
@@ -202,7 +205,7 @@ mod tests {
         assert_eq!(gone, [false, false, false, true, true]);
         let other = PlanId::parse(&"cd".repeat(32)).unwrap();
         assert!(!is_gone_back(&root, &going(), &other));
-        // The copy, once it is the root, was not rolled back.
+        // Once the clone is the root, it does not itself count as rolled back.
         let copy = find(&settled(), "lab/ROOT/debian").unwrap();
         assert!(!is_gone_back(&copy, &settled(), &id));
     }

@@ -1,4 +1,5 @@
-//! Which file system of ZFS the root is, and whether the next boot asks the pool for it.
+//! Identifies the ZFS dataset that is the root, and checks that the next boot selects its root
+//! through the pool's `bootfs` property.
 
 use lockkeeper_core::packages::plan::PlanId;
 use serde::{Deserialize, Serialize};
@@ -8,76 +9,80 @@ use super::{
     zfs::{Pool, Shown},
 };
 
-/// What asks the pool, at the kernel's command line.
+/// The value of `root=` on the kernel command line that makes the initial ramdisk use the pool's
+/// `bootfs`.
 const ASK: &str = "zfs:AUTO";
-/// What snapshots and their copies are called, with the plan behind it.
+/// Name prefix of lockkeeper's ZFS snapshots and clones. The plan id follows it.
 const PREFIX: &str = "lockkeeper_";
 
-/// The file system that is the root.
+/// The ZFS dataset that is the root file system, as stored with a plan's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dataset {
-    /// Its name, with its pool in front (`rpool/ROOT/debian`).
+    /// The dataset's full name, including the pool (`rpool/ROOT/debian`).
     pub dataset: String,
-    /// Its number, which stays when its name changes.
+    /// The dataset's GUID, which survives a rename.
     pub guid: u64,
-    /// What `/boot` had in it when the snapshot was taken.
+    /// Digest of the contents of `/boot` when the snapshot was taken.
     #[serde(default)]
     pub boot: Option<String>,
 }
 
 impl Dataset {
-    /// The pool that it is in.
+    /// Returns the name of the root dataset's pool.
     pub(super) fn pool(&self) -> &str {
         pool_of(&self.dataset)
     }
 
-    /// The snapshot from before a plan.
+    /// Returns the name of the snapshot that is taken before plan `id`.
     pub(super) fn before(&self, id: &PlanId) -> String {
         format!("{}@{PREFIX}{id}", self.dataset)
     }
 
-    /// The copy of that snapshot that the next boot starts, to go back: beside the root.
+    /// Returns the name of the clone that is booted to roll back plan `id`. The clone is a sibling
+    /// of the root dataset.
     pub(super) fn copy(&self, id: &PlanId) -> String {
         let beside = self.dataset.rsplit_once('/').map_or(self.pool(), |(beside, _)| beside);
         format!("{beside}/{PREFIX}{id}")
     }
 
-    /// The plan that a snapshot of this root was taken before.
+    /// Returns the plan that `dataset` was taken for, if it is one of lockkeeper's snapshots of
+    /// this root.
     pub(super) fn taken_for(&self, shown: &Shown) -> Option<PlanId> {
         let rest = shown.name.strip_prefix(&self.dataset)?.strip_prefix('@')?;
         PlanId::parse(rest.strip_prefix(PREFIX)?).ok()
     }
 }
 
-/// The pool of a dataset.
+/// Returns the pool part of a dataset name.
 pub(super) fn pool_of(name: &str) -> &str {
     name.split('/').next().unwrap_or(name)
 }
 
 impl Pool {
-    /// Whatever has this name.
+    /// Finds a dataset or snapshot by name.
     pub(super) fn named(&self, name: &str) -> Option<&Shown> {
         self.datasets.iter().find(|shown| shown.name == name)
     }
 
-    /// Whatever has this number.
+    /// Finds a dataset or snapshot by GUID.
     pub(super) fn numbered(&self, guid: u64) -> Option<&Shown> {
         self.datasets.iter().find(|shown| shown.guid == guid)
     }
 
-    /// What the next boot starts.
+    /// Returns the dataset that the next boot starts, which is the one that `bootfs` names.
     pub(super) fn next(&self) -> Option<&Shown> {
         self.named(self.bootfs.as_ref()?)
     }
 }
 
-/// The root, by its name, if it can be left for another file system by `bootfs` alone.
+/// Looks up the root dataset `name`, and checks that changing `bootfs` alone is enough to boot
+/// another dataset instead.
 pub(super) fn find(pool: &Pool, name: &str) -> Result<Dataset, Unfit> {
     let root = pool.named(name).filter(|shown| shown.is_file_system()).ok_or(Unfit::NotMounted)?;
     if pool.next() != Some(root) {
         return Err(Unfit::NotBootfs(name.to_owned()));
     }
-    // Otherwise the root that is left would be mounted over the one that is gone back to.
+    // With other settings, the old root would be mounted over the restored root after a rollback.
     if (&*root.mountpoint, &*root.canmount) != ("/", "noauto") {
         return Err(Unfit::MountedByItself(name.to_owned()));
     }
@@ -88,8 +93,8 @@ pub(super) fn find(pool: &Pool, name: &str) -> Result<Dataset, Unfit> {
     Ok(Dataset { dataset: name.to_owned(), guid: root.guid, boot: None })
 }
 
-/// Does the next boot ask this pool, and no other, which file system it is to start? `bootable`: the
-/// pools that have an answer.
+/// Checks that the next boot takes its root from the `bootfs` of `pool`, and of no other pool.
+/// `bootable` lists the pools that have a `bootfs`.
 pub(super) fn asks_the_pool(cmdline: &str, pool: &str, bootable: &[String]) -> Result<(), Unfit> {
     let last = |key: &str| {
         cmdline.split_whitespace().filter_map(|word| word.strip_prefix(key)).next_back()

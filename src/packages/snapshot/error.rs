@@ -1,159 +1,161 @@
-//! What keeps a snapshot from being taken, or gone back to.
+//! Errors from taking or restoring a snapshot of the root, including the requirements that a
+//! machine can fail to meet.
 
 use std::{io, path::PathBuf};
 
 use lockkeeper_host::command::CommandError;
 
-/// A snapshot that cannot be taken, or not be gone back to.
+/// Why a snapshot of the root cannot be taken or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// This root is not one that can be gone back to by snapshot.
-    #[error("packages.snapshot does not suit this machine: {0}")]
+    /// The root file system's layout or state does not allow a rollback by snapshot.
+    #[error("packages.snapshot cannot be used on this machine: {0}")]
     Unfit(#[from] Unfit),
-    /// `btrfs`, LVM or ZFS could not be run, or said no.
+    /// A btrfs, LVM or ZFS command could not be started, or failed.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// `mount`, `read`, …
+        /// The operation that failed, such as `mount` or `read`.
         what: &'static str,
-        /// The file or folder.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// `lvs` printed something that is no report.
-    #[error("lvs printed something that is no report")]
+    /// The output of `lvs` is not the expected JSON report.
+    #[error("cannot parse the report from lvs")]
     Report(#[source] serde_json::Error),
-    /// `zpool get` or `zfs list` printed something that is no dataset.
-    #[error("ZFS printed \"{0}\" for a dataset")]
+    /// A line of output from `zpool get` or `zfs list` cannot be parsed.
+    #[error("cannot parse \"{0}\" from ZFS as a dataset")]
     Dataset(String),
-    /// The documents of a plan cannot be read.
+    /// A plan's state files cannot be read.
     #[error("{0}")]
     Plan(String),
-    /// `btrfs` printed something that is no number of a subvolume.
-    #[error("btrfs printed \"{0}\" for the number of a subvolume")]
+    /// The output of `btrfs` is not a subvolume id.
+    #[error("cannot parse \"{0}\" from btrfs as a subvolume id")]
     Output(String),
 }
 
-/// Why going back to a snapshot of this root would not do what it should.
+/// Why a rollback by snapshot would not work correctly on this root file system.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// The setting says so.
+    /// `packages.snapshot` is `"off"`.
     #[error("it is \"off\"")]
     NotAskedFor,
-    /// Another file system.
+    /// btrfs snapshots are configured, but the root is on another file system type.
     #[error("the root file system is {0}, not btrfs")]
     NotBtrfs(String),
-    /// The mount table has no root.
+    /// The root has no usable entry in the mount table.
     #[error("the mount table does not say where the root file system comes from")]
     NotMounted,
-    /// A file system of which several may be in one volume, or that is in none.
+    /// The root's file system type does not map one file system to one logical volume, as LVM
+    /// snapshots require.
     #[error("the root file system is {0}; it has to be ext4 or xfs")]
     NotPlain(String),
-    /// Not a thin volume.
     #[error("the root is not a thin logical volume")]
     NotThin,
-    /// A pool that is full stops the root.
+    /// The thin pool is nearly full, and a full pool would stall the root file system.
     #[error(
-        "the thin pool {pool} is too full for a snapshot: {percent} % of its {what}; extend it"
+        "the thin pool {pool} is too full for a snapshot: {percent} % of its {what} space is used; extend it"
     )]
     Full {
-        /// Its name.
         pool: String,
-        /// `data` or `metadata`.
+        /// The part of the pool that is too full: `data` or `metadata`.
         what: &'static str,
-        /// How much of it is used, as LVM says it.
+        /// The percentage in use, as LVM prints it.
         percent: String,
     },
-    /// The boot loader's and the kernel's folder would be a part of the snapshot.
-    #[error("/boot lies on the root; it has to be a file system of its own")]
+    /// `/boot` is on the root file system, but LVM and ZFS snapshots need it to be separate.
+    #[error("/boot is on the root file system; it has to be a separate file system")]
     BootInside,
-    /// A kernel or an initial ramdisk that does not fit what was gone back to.
+    /// `/boot` may hold a kernel or initial ramdisk that does not match the snapshot.
     #[error("/boot has changed since the snapshot, and would not roll back with the root")]
     BootChanged,
-    /// Another file system.
+    /// ZFS snapshots are configured, but the root is on another file system type.
     #[error("the root file system is {0}, not zfs")]
     NotZfs(String),
-    /// The kernel's command line says which file system is the root, or which pool it is in.
+    /// The kernel command line names a fixed root dataset or another pool, so `bootfs` has no
+    /// effect.
     #[error(
         "the root is not found by the pool's bootfs; the kernel's command line needs root=zfs:AUTO, \
          and no rpool= of another pool"
     )]
     NotByBootfs,
-    /// The initial ramdisk may ask that one.
+    /// The initial ramdisk might use the `bootfs` of this other pool.
     #[error(
-        "the pool {0} has a bootfs, too; the kernel's command line needs rpool= with the name of the \
-         root's"
+        "the pool {0} also has a bootfs; add rpool= with the name of the root's pool to the kernel's command line"
     )]
     AnotherPool(String),
-    /// The next boot starts another one.
-    #[error("the pool's bootfs is not the root that runs, {0}")]
+    /// The next boot would start a different dataset than the running root.
+    #[error("the pool's bootfs is not the running root, {0}")]
     NotBootfs(String),
-    /// It would be mounted over the root that is gone back to.
+    /// After a rollback, the old root would be mounted over the restored root.
     #[error("{0} has to have mountpoint=/ and canmount=noauto")]
     MountedByItself(String),
-    /// It would not roll back, and keep the root that is left from being removed.
-    #[error("{0} lies below the root's file system; rename it to lie beside that")]
+    /// A child dataset of the root would not be rolled back, and would prevent destroying the old
+    /// root.
+    #[error("{0} is a child of the root dataset; rename it so that it is a sibling")]
     Below(String),
-    /// Something else has the name that the copy of the snapshot would have.
-    #[error("{0} is no copy of the snapshot, and in the way of one")]
+    /// Another dataset already has the name that the snapshot's clone needs.
+    #[error("{0} already exists and is not an unused clone of the snapshot")]
     InTheWay(String),
-    /// What was to be removed was started, is looked into, or is somebody else's by now.
-    #[error("{0} is in use, or has got another purpose")]
+    /// A dataset that should be destroyed has been booted, is mounted, or now serves another
+    /// purpose.
+    #[error("{0} is in use, or now serves another purpose")]
     InUse(String),
-    /// There is none.
-    #[error("the snapshot is not there")]
+    #[error("the snapshot does not exist")]
     Gone,
-    /// Not a subvolume of its own.
+    /// The root is the top level of its btrfs file system, which cannot be swapped by renaming.
     #[error("the root is the top level of its file system; it has to be a subvolume, such as @")]
     TopLevel,
-    /// The kernel would start the same subvolume again, whatever has its name.
+    /// The kernel does not select the root subvolume by name, so it would boot the same subvolume
+    /// again after a swap.
     #[error(
         "the kernel does not find the root by the name of its subvolume; \
          its command line needs rootflags=subvol={0}, and no subvolid="
     )]
     NotByName(String),
-    /// The boot loader would start a kernel that the snapshot does not have.
+    /// The boot loader would start a kernel that is not part of the snapshot.
     #[error(
-        "the kernel was not loaded by GRUB from /boot in the root's subvolume (/{0}/boot), \
-         so that it would not roll back together with the root"
+        "the kernel was not loaded by GRUB from /boot in the root's subvolume (/{0}/boot), so it would not be \
+            rolled back with the root"
     )]
     KernelOutside(String),
-    /// A part of what packages consist of would stay.
-    #[error("{0} does not lie on the root, so that it would not roll back with it")]
+    /// A directory with package files or a package database is on another file system than the
+    /// root.
+    #[error("{0} is not on the root file system, so it would not be rolled back with it")]
     Outside(PathBuf),
-    /// A part of what must survive would go back.
+    /// A state directory that must survive a rollback is on the root file system.
     #[error(
-        "{0} lies on the root and would be taken back with it; \
-         mount a subvolume or volume of its own there (docs/packages.md says how)"
+        "{0} is on the root file system and would be rolled back with it; mount a separate subvolume or volume \
+            there (docs/packages.md says how)"
     )]
     StateInside(PathBuf),
-    /// A member of etcd must not forget.
+    /// etcd's data directory is on the root file system. An etcd member must never lose data that
+    /// it has acknowledged.
     #[error(
-        "{0} lies on the root: a member of etcd that is taken back forgets what it has promised to the \
-         others; mount a subvolume or volume of its own there"
+        "{0} is on the root file system: a rollback would make this etcd member lose data that it has \
+            acknowledged to the others; mount a separate subvolume or volume there"
     )]
     EtcdInside(PathBuf),
-    /// btrfs makes no snapshot around an active swap file.
-    #[error("the swap file {0} lies in the root's subvolume; move it to a subvolume of its own")]
+    /// btrfs cannot snapshot a subvolume that holds an active swap file.
+    #[error("the swap file {0} is in the root's subvolume; move it to a separate subvolume")]
     SwapInside(PathBuf),
-    /// A snapshot leaves these out, so that they would be empty after the rollback.
+    /// A btrfs snapshot omits nested subvolumes, so they would be empty after a rollback.
     #[error(
-        "these subvolumes inside the root's are not empty, and a snapshot leaves them out: {}; \
-         move them beside it, and mount them", list(.0)
+        "these subvolumes nested in the root are not empty, and a snapshot leaves them out: {}; move them out \
+            of the root's subvolume, and mount them", list(.0)
     )]
     Nested(Vec<PathBuf>),
-    /// Another root than the one it was prepared for.
+    /// The root is no longer the subvolume, volume or dataset that the plan was staged on.
     #[error("the root is not the one that the plan was staged on; stage it again")]
     Changed,
-    /// The rollback has been gone already.
+    /// A rollback by snapshot has been made, and takes effect only at the next boot.
     #[error("the machine has to reboot first: it still runs on a root that was rolled back")]
     LeftBehind,
 }
 
-/// At most this many are named.
+/// Maximum number of paths that one error message lists.
 const NAMED: usize = 5;
 
 fn list(paths: &[PathBuf]) -> String {
@@ -166,7 +168,7 @@ fn list(paths: &[PathBuf]) -> String {
 }
 
 impl SnapshotError {
-    /// An I/O error with its context; for `map_err`.
+    /// Returns a closure for `map_err` that adds the operation and path to an I/O error.
     pub(super) fn io(
         what: &'static str,
         path: impl Into<PathBuf>,

@@ -1,4 +1,5 @@
-//! Would going back to a snapshot of this root do what it should? What cannot be determined is a no.
+//! Checks whether this machine's root file system meets the requirements for a rollback by
+//! snapshot. A requirement that cannot be checked counts as not met.
 
 use std::{
     collections::BTreeSet,
@@ -19,33 +20,36 @@ use super::{
     thin, volume, zfs,
 };
 
-/// What packages consist of, and what is known of them: all of it has to go back together.
+/// Directories with package files and package databases. They must be on the root, so that they are
+/// rolled back together.
 const PARTS: [&str; 4] = ["etc", "usr", "var/lib/dpkg", "var/lib/apt"];
-/// Kernels, and what starts them.
+/// The directory with kernels and boot loader files.
 const BOOT: &str = "boot";
-/// File systems of which one fills a volume: two of them are never the same device.
+/// File system types that occupy a whole volume, so that two of them never share a device.
 const PLAIN: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
-/// Where a package may put something, and nobody need have it.
+/// Directories that packages may install into, but that need not exist.
 const MORE_PARTS: [&str; 1] = ["opt"];
-/// The agent's own state.
+/// The agent's state directory, which must survive a rollback.
 const AGENT: &str = "var/lib/lockkeeper";
-/// The hub's, where there is one: who has a slot of a store it keeps itself.
+/// The hub's state directory, if a hub runs here. It records the holders of lock slots when the hub
+/// keeps its own store.
 const HUB: &str = "var/lib/lockkeeper-hub";
-/// Images of whole systems, and what came of them.
+/// The directory with system images and the results of trying them.
 const SLOTS: &str = ".slots";
-/// Where etcd keeps its data, unless it is told otherwise.
+/// etcd's default data directory.
 const ETCD: &str = "var/lib/etcd";
 
-/// Which root a snapshot would be of, if going back to it would do what it should.
+/// Identifies the root to snapshot, after checking that a rollback by snapshot would work on it.
 ///
 /// # Errors
-/// What is against it, and what to do about that.
+/// If a requirement is not met. The error names it, and says how to fix it.
 pub async fn check(layout: &Layout, choice: Choice) -> Result<Root, SnapshotError> {
     match choice {
         Choice::Off => Err(Unfit::NotAskedFor.into()),
         Choice::Btrfs => {
             let layout = layout.clone();
-            // It walks over all folders of the root; the bus must be answered meanwhile.
+            // The check walks all directories of the root, so run it on a blocking thread to keep
+            // the executor responsive on D-Bus.
             let all = move || subvolume_fits(&layout);
             tokio::task::spawn_blocking(all).await.unwrap_or_else(|panic| {
                 Err(SnapshotError::io("examine", "/")(io::Error::other(panic.to_string())))
@@ -103,7 +107,7 @@ async fn dataset_fits(layout: &Layout) -> Result<Root, SnapshotError> {
     Ok(Root::Zfs(dataset::find(&pool, &name)?))
 }
 
-/// The kernel's.
+/// Reads the kernel command line.
 fn cmdline(layout: &Layout) -> Result<String, SnapshotError> {
     let path = layout.at("proc/cmdline");
     fs::read_to_string(&path).map_err(SnapshotError::io("read", &path))
@@ -115,7 +119,8 @@ fn is_left(plan: Option<String>) -> Result<(), Unfit> {
     Err(Unfit::LeftBehind)
 }
 
-/// Is `/boot` a file system of its own, and all else where it belongs?
+/// Checks that `/boot` is a separate file system, and that the other directories pass
+/// [`check_dir_placement`].
 fn boot_apart(layout: &Layout) -> Result<(), SnapshotError> {
     let own = device(layout.root())?.ok_or(Unfit::NotMounted)?;
     if device(&layout.at(BOOT))?.is_none_or(|device| device == own) {
@@ -124,7 +129,8 @@ fn boot_apart(layout: &Layout) -> Result<(), SnapshotError> {
     divided(layout, own)
 }
 
-/// Does everything that has to go back lie on the root, and nothing that must survive?
+/// Checks that all directories that must be rolled back are on the root, and none that must survive
+/// a rollback.
 fn divided(layout: &Layout, own: u64) -> Result<(), SnapshotError> {
     for part in PARTS {
         if device(&layout.at(part))? != Some(own) {
@@ -156,7 +162,8 @@ fn shown(part: &str) -> PathBuf {
     Path::new("/").join(part)
 }
 
-/// The device of a subvolume: each has its own. `None` where there is nothing.
+/// Returns the device number of `path`, or `None` if it does not exist. Each btrfs subvolume has
+/// its own device number.
 fn device(path: &Path) -> Result<Option<u64>, SnapshotError> {
     match fs::metadata(path) {
         Ok(meta) => Ok(Some(meta.dev())),
@@ -165,12 +172,12 @@ fn device(path: &Path) -> Result<Option<u64>, SnapshotError> {
     }
 }
 
-/// Files that are swapped to (`proc_swaps(5)`).
+/// Lists the active swap files (`proc_swaps(5)`).
 fn swap_files(layout: &Layout) -> Result<BTreeSet<PathBuf>, SnapshotError> {
     let path = layout.at("proc/swaps");
     match fs::read_to_string(&path) {
         Ok(table) => Ok(parse_swaps(&table)),
-        // A kernel without swap.
+        // The kernel was built without swap support.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
         Err(error) => Err(SnapshotError::io("read", &path)(error)),
     }

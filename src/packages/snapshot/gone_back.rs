@@ -1,4 +1,5 @@
-//! Finds the rollbacks by snapshot that have been made.
+//! Finds the plans that may have been rolled back by snapshot. The LVM and ZFS backends use this to
+//! detect a rollback that awaits a reboot.
 
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::layout::Layout;
@@ -12,7 +13,7 @@ use crate::{
     plans::{self, Way},
 };
 
-/// The plans that have a snapshot and whose rollback was begun.
+/// Returns the plans whose snapshot was taken and whose rollback was started, each with its root.
 pub(super) fn gone_back(layout: &Layout) -> Result<Vec<(PlanId, Root)>, SnapshotError> {
     let unreadable = |error: PackageError| SnapshotError::Plan(error.to_string());
     let mut found = Vec::new();

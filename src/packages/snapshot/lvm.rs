@@ -1,16 +1,16 @@
-//! LVM's own programs, and what they tell of the volumes.
+//! Runs the LVM and device-mapper tools, and parses their reports on logical volumes.
 
 use serde::Deserialize;
 
 use super::{error::SnapshotError, outside};
 
-/// device-mapper's door. Where it is missing we have no devices at all.
+/// device-mapper's control device. If it is missing, this process is in a sandbox without devices.
 const DOOR: &str = "/dev/mapper/control";
-/// What is asked of each volume.
+/// The fields that `lvs` is asked to report for each volume.
 const FIELDS: &str = "vg_name,lv_name,lv_uuid,lv_attr,lv_kernel_major,lv_kernel_minor,pool_lv,origin,\
                       thin_id,data_percent,metadata_percent";
 
-/// A volume as LVM shows it.
+/// A logical volume as `lvs` reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Shown {
     #[serde(rename = "vg_name")]
@@ -25,7 +25,8 @@ pub(super) struct Shown {
     major: String,
     #[serde(rename = "lv_kernel_minor")]
     minor: String,
-    /// Empty for what is in no pool, as all that follow.
+    /// The volume's thin pool. This field and the following ones are empty for a volume that is in
+    /// no pool.
     #[serde(rename = "pool_lv")]
     pub pool: String,
     pub origin: String,
@@ -37,17 +38,18 @@ pub(super) struct Shown {
 }
 
 impl Shown {
-    /// The number it has in its pool, if it is a thin volume.
+    /// Returns the volume's device id in its thin pool, if it is a thin volume.
     pub(super) fn thin(&self) -> Option<u64> {
         self.thin_id.parse().ok()
     }
 
-    /// Is it a snapshot that the next activation of its origin merges? (lvs(8): S)
+    /// Returns whether this is a snapshot that is merged at the next activation of its origin
+    /// (attribute `S` in lvs(8)).
     pub(super) fn is_merging(&self) -> bool {
         self.attributes.starts_with('S')
     }
 
-    /// Is it the one that the kernel knows by these numbers?
+    /// Returns whether the volume has this major and minor device number.
     pub(super) fn is_device(&self, major: u32, minor: u32) -> bool {
         (self.major.parse(), self.minor.parse()) == (Ok(major), Ok(minor))
     }
@@ -64,18 +66,18 @@ struct Section {
     lv: Vec<Shown>,
 }
 
-/// All volumes, the hidden ones too.
+/// Lists all logical volumes, including hidden ones.
 pub(super) async fn volumes() -> Result<Vec<Shown>, SnapshotError> {
     parse(&run("lvm", &["lvs", "--all", "--reportformat", "json", "--options", FIELDS]).await?)
 }
 
-/// What `lvs` has printed. A volume in several pieces has several lines, which are alike in all that
-/// counts here.
+/// Parses the JSON report of `lvs`. A volume with several segments has several rows, which agree in
+/// all fields that matter here.
 pub(super) fn parse(text: &str) -> Result<Vec<Shown>, SnapshotError> {
     let report: Report = serde_json::from_str(text).map_err(SnapshotError::Report)?;
     let mut volumes: Vec<Shown> = report.report.into_iter().flat_map(|part| part.lv).collect();
     for volume in &mut volumes {
-        // `[name]` is a hidden one.
+        // `lvs` puts the names of hidden volumes in brackets.
         for name in [&mut volume.name, &mut volume.pool, &mut volume.origin] {
             *name = name.trim_start_matches('[').trim_end_matches(']').to_owned();
         }
@@ -83,14 +85,15 @@ pub(super) fn parse(text: &str) -> Result<Vec<Shown>, SnapshotError> {
     Ok(volumes)
 }
 
-/// Which thin volume the kernel has behind a device, by the number in its pool. LVM writes a merge down
-/// as ended a while after the boot that has made it.
+/// Asks the kernel which thin device id is behind a block device. LVM's own report is not enough,
+/// because it records a merge as finished only some time after the boot that performed it.
 pub(super) async fn running(major: u32, minor: u32) -> Result<Option<u64>, SnapshotError> {
     let (major, minor) = (major.to_string(), minor.to_string());
     Ok(thin_of(&run("dmsetup", &["table", "--major", &major, "--minor", &minor]).await?))
 }
 
-/// `0 4194304 thin 253:2 1`: the number comes last.
+/// Parses the thin device id, the last field of a device-mapper table such as `0 4194304 thin 253:2
+/// 1`.
 fn thin_of(table: &str) -> Option<u64> {
     let words: Vec<&str> = table.split_whitespace().collect();
     match words[..] {
@@ -99,8 +102,8 @@ fn thin_of(table: &str) -> Option<u64> {
     }
 }
 
-/// Makes a snapshot of a thin volume, which nothing activates: it has the same file system, by its
-/// UUID, as its origin.
+/// Creates a snapshot of a thin volume. The snapshot is excluded from activation, because its file
+/// system has the same UUID as the origin's.
 pub(super) async fn snapshot(of: &str, name: &str) -> Result<(), SnapshotError> {
     let skip = ["--setactivationskip", "y", "--name", name, of];
     run("lvm", &[&["lvcreate", "--yes", "--quiet", "--snapshot"][..], &skip].concat())
@@ -108,12 +111,11 @@ pub(super) async fn snapshot(of: &str, name: &str) -> Result<(), SnapshotError> 
         .map(drop)
 }
 
-/// Has a snapshot become what its origin is, when that is activated the next time.
+/// Schedules a snapshot to be merged into its origin at the origin's next activation.
 pub(super) async fn merge(snapshot: &str) -> Result<(), SnapshotError> {
     run("lvm", &["lvconvert", "--yes", "--quiet", "--merge", snapshot]).await.map(drop)
 }
 
-/// Removes a volume.
 pub(super) async fn remove(volume: &str) -> Result<(), SnapshotError> {
     run("lvm", &["lvremove", "--yes", "--quiet", volume]).await.map(drop)
 }
@@ -126,7 +128,8 @@ async fn run(program: &str, arguments: &[&str]) -> Result<String, SnapshotError>
 pub(super) mod tests {
     use super::*;
 
-    /// A root before it had a snapshot, with one, with one that waits for the next boot, and after that.
+    /// Returns recorded `lvs` output from before the snapshot. The next three fixtures show the
+    /// snapshot taken, its merge awaiting a reboot, and the merge done.
     pub(in super::super) fn before() -> Vec<Shown> {
         recorded(include_str!("../../../tests/fixtures/lvm/debian-12/before.json"))
     }
@@ -179,7 +182,7 @@ pub(super) mod tests {
         {
             assert_eq!(thin_of(other), None, "{other}");
         }
-        // A volume that was made larger has one piece still; two are not understood.
+        // An extended thin volume still has one segment, so a table with two is not supported.
         assert_eq!(thin_of("0 8 thin 253:2 3\n8 8 thin 253:2 3\n"), None);
     }
 }

@@ -1,20 +1,22 @@
-//! A snapshot of the root file system as the rollback of a plan.
+//! Rolls back a plan by restoring a snapshot of the root file system, taken just before the
+//! installation.
 //!
-//! On **btrfs** the root is a subvolume that the boot loader and the kernel find by its name. Before
-//! the plan is applied, a snapshot of it is taken beside it; to go back, a copy of the snapshot takes
-//! over the name, in one rename(2) that exchanges the two, and the next boot starts it.
+//! On **btrfs** the root is a subvolume that the boot loader and the kernel find by name. The
+//! snapshot is stored on the same file system. To roll back, one rename(2) exchanges the root with
+//! a writable copy of the snapshot, which the next boot then starts.
 //!
-//! On **LVM** the root is a thin volume, and the snapshot another one. To go back, LVM is told to merge
-//! the two, which it does when the root is activated the next time: by the next boot. No boot loader
-//! reads a thin volume, so `/boot` is a file system of its own: what is there is remembered with the
-//! snapshot, and where it has changed since, the packages are the rollback.
+//! On **LVM** the root and the snapshot are thin volumes. To roll back, LVM is told to merge the
+//! snapshot into the root, which it does when the next boot activates the root. No boot loader can
+//! read a thin volume, so `/boot` is a separate file system. Its digest is stored with the
+//! snapshot; if `/boot` has changed since, the rollback uses the saved packages instead.
 //!
-//! On **ZFS** the root is a file system that the initial ramdisk finds by the pool's property `bootfs`.
-//! To go back, that is set to a copy of the snapshot, in one step. `/boot` is apart there, too.
+//! On **ZFS** the initial ramdisk finds the root through the pool's `bootfs` property. To roll
+//! back, `bootfs` is set to a clone of the snapshot, in one atomic step. `/boot` is separate, as
+//! with LVM.
 //!
-//! The machine runs on what it had until then: so a rollback by snapshot needs a reboot. Everything
-//! written to the root since the snapshot is left behind with it, or lost. What must survive lies
-//! outside: our own state, above all.
+//! The machine keeps running on the updated root, so a rollback by snapshot needs a reboot. The
+//! restored root lacks everything that was written since the snapshot. Data that must survive,
+//! above all lockkeeper's own state, has to be on another file system.
 
 mod boot;
 mod btrfs;

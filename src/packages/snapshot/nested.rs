@@ -1,4 +1,5 @@
-//! Subvolumes inside the root's: a snapshot has an empty folder in their place.
+//! Handles btrfs subvolumes that are nested inside the root subvolume. A snapshot does not include
+//! them, and has an empty placeholder directory for each.
 
 use std::{
     fs, io,
@@ -8,13 +9,14 @@ use std::{
 
 use super::error::SnapshotError;
 
-/// The inode of every subvolume's own root (btrfs(5)).
+/// The inode number of every subvolume's top directory (btrfs(5)).
 const SUBVOLUME: u64 = 256;
-/// The inode of a folder that stands for a subvolume in a snapshot; nothing can be written there.
+/// The inode number of the placeholder directory that a snapshot has for a nested subvolume. A
+/// placeholder cannot be written to.
 const STAND_IN: u64 = 2;
 
-/// Whose contents would be missing after the rollback: the subvolumes inside the one at `root` that
-/// are not empty, by their paths from there.
+/// Returns the non-empty subvolumes nested in `root`, whose contents would be missing after a
+/// rollback. Mount points are skipped. The paths are absolute within `root`.
 pub(super) fn full(
     root: &Path,
     is_mounted: impl Fn(&Path) -> bool,
@@ -28,8 +30,8 @@ pub(super) fn full(
     Ok(full)
 }
 
-/// Makes folders of those that stand for subvolumes in the snapshot at `copy`, with owner and mode
-/// of what they stand for in `original`.
+/// Replaces the placeholders for nested subvolumes in the snapshot `copy` with ordinary
+/// directories. They get the owner and mode of the subvolumes in `original`.
 pub(super) fn fill_in(copy: &Path, original: &Path) -> Result<(), SnapshotError> {
     for place in below(copy, |inner| inner.is_stand_in)? {
         let like = original.join(place.strip_prefix(copy).unwrap_or(&place));
@@ -41,7 +43,8 @@ pub(super) fn fill_in(copy: &Path, original: &Path) -> Result<(), SnapshotError>
                     chown(&place, Some(like.uid()), Some(like.gid()))?;
                     fs::set_permissions(&place, fs::Permissions::from_mode(like.mode() & 0o7777))
                 }
-                // It is gone by now; nobody misses it.
+                // The nested subvolume has been deleted since, so there is no owner or mode to
+                // copy.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 Err(error) => Err(error),
             }
@@ -51,8 +54,8 @@ pub(super) fn fill_in(copy: &Path, original: &Path) -> Result<(), SnapshotError>
     Ok(())
 }
 
-/// Removes the subvolumes inside the one at `root` that are empty; those that are not stay, and keep
-/// it from being removed.
+/// Removes the empty subvolumes nested in `root`. Non-empty ones stay, and prevent `root` from
+/// being deleted.
 pub(super) fn clear(root: &Path) -> Result<(), SnapshotError> {
     for inner in below(root, |inner| inner.is_subvolume)? {
         let _ = fs::remove_dir(inner);
@@ -61,12 +64,13 @@ pub(super) fn clear(root: &Path) -> Result<(), SnapshotError> {
 }
 
 struct Inner {
-    /// Another subvolume, or another file system mounted there.
+    /// The directory is another subvolume, or the mount point of another file system.
     is_subvolume: bool,
     is_stand_in: bool,
 }
 
-/// The folders in the tree of one subvolume that are `wanted`, without entering another subvolume.
+/// Walks the subvolume at `root` without entering other subvolumes, and returns the directories
+/// that `wanted` accepts.
 fn below(root: &Path, wanted: impl Fn(&Inner) -> bool) -> Result<Vec<PathBuf>, SnapshotError> {
     let examine =
         |path: &Path| fs::symlink_metadata(path).map_err(SnapshotError::io("examine", path));
@@ -74,7 +78,7 @@ fn below(root: &Path, wanted: impl Fn(&Inner) -> bool) -> Result<Vec<PathBuf>, S
     let (mut found, mut open) = (Vec::new(), vec![root.to_owned()]);
     while let Some(folder) = open.pop() {
         let entries = match fs::read_dir(&folder) {
-            // The system lives on meanwhile.
+            // The system is live, so directories can disappear during the walk.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             entries => entries.map_err(SnapshotError::io("read", &folder))?,
         };

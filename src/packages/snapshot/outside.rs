@@ -1,4 +1,4 @@
-//! Programs that need devices, which the executor's own service has none of.
+//! Runs the LVM and ZFS tools, which need device nodes that the executor's sandbox hides.
 
 use std::path::Path;
 
@@ -6,8 +6,8 @@ use lockkeeper_host::command::Command;
 
 use super::error::SnapshotError;
 
-/// Runs a program that works on the device at `door`; answers what it printed. Where the door cannot
-/// be seen it runs in a transient unit, which is not fenced off as the executor's service is.
+/// Runs a program that needs `control_device`, and returns its standard output. If that device is
+/// not visible, the program runs in a transient unit outside the executor's sandbox.
 pub(super) async fn run(
     door: &str,
     program: &str,

@@ -1,33 +1,31 @@
-//! The root that a snapshot is of: a btrfs subvolume, a thin logical volume, or a file system of ZFS.
+//! Identifies the root that a snapshot is taken of: a btrfs subvolume, an LVM thin volume or a ZFS
+//! dataset. This is stored with the plan.
 
 use lockkeeper_config::settings::Snapshot as Choice;
 use serde::{Deserialize, Serialize};
 
 use super::{dataset::Dataset, subvolume::Subvolume, volume::Volume};
 
-/// What is the root.
+/// The identity of the root file system, for each supported kind of snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Root {
-    /// A subvolume of btrfs.
     Btrfs(Subvolume),
-    /// A thin volume of LVM.
     LvmThin(Volume),
-    /// A file system of ZFS.
     Zfs(Dataset),
 }
 
-/// What staging has arranged: the plan's transaction begins with a snapshot.
+/// Staging's decision that a snapshot is to be taken before a plan is installed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arranged {
-    /// Of this root.
+    /// The root file system to take the snapshot of.
     pub root: Root,
-    /// It has been taken.
+    /// Whether the snapshot has been taken.
     pub taken: bool,
 }
 
 impl Root {
-    /// The setting that asks for snapshots of such a root.
+    /// Returns the value of `packages.snapshot` that corresponds to this kind of root.
     pub(super) fn choice(&self) -> Choice {
         match self {
             Self::Btrfs(_) => Choice::Btrfs,
@@ -36,12 +34,13 @@ impl Root {
         }
     }
 
-    /// The same one, by its number and by the name the next boot looks for?
+    /// Returns whether both identify the same root, by its id and by the name under which the next
+    /// boot finds it.
     pub(super) fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Btrfs(a), Self::Btrfs(b)) => (&a.name, a.id) == (&b.name, b.id),
             (Self::LvmThin(a), Self::LvmThin(b)) => a == b,
-            // Its name may have been changed since, by us.
+            // Compare only the GUID: lockkeeper may have renamed the dataset since.
             (Self::Zfs(a), Self::Zfs(b)) => a.guid == b.guid,
             (Self::Btrfs(_) | Self::LvmThin(_) | Self::Zfs(_), _) => false,
         }
@@ -101,6 +100,6 @@ mod tests {
         let gone = plan("cc", true, 1);
         assert_eq!(gone_back(&layout).unwrap(), [(gone.clone(), root.clone())]);
         fs::write(layout.plan(&gone).join("snapshot.json"), "{").unwrap();
-        assert!(gone_back(&layout).is_err(), "unknown is not no");
+        assert!(gone_back(&layout).is_err(), "an unreadable snapshot.json must be an error");
     }
 }

@@ -1,4 +1,5 @@
-//! Which subvolume the root is, and by what name the next boot finds it.
+//! Identifies the root's btrfs subvolume from the mount table, and checks that the next boot
+//! selects it by name. The LVM and ZFS backends also use the mount table helpers here.
 
 use std::{
     collections::BTreeSet,
@@ -15,29 +16,30 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{SnapshotError, Unfit};
 
-/// Where snapshots lie in the top level of the file system, and roots that were rolled back.
+/// The directory, in the top level of the btrfs file system, that holds snapshots and rolled-back
+/// roots.
 pub(super) const FOLDER: &str = ".lockkeeper";
 /// The mount table of this process (`proc_pid_mountinfo(5)`).
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// The subvolume that is the root.
+/// The btrfs subvolume that is mounted as the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subvolume {
-    /// Its path from the top level of its file system, without a slash at the front (`@`).
+    /// The subvolume's path from the top level of its file system, without a leading slash (`@`).
     pub name: String,
-    /// Its number, which stays when its name changes.
+    /// The subvolume id, which survives a rename.
     pub id: u64,
-    /// The device it is mounted from.
+    /// The device that the subvolume is mounted from.
     pub source: PathBuf,
 }
 
-/// The root as it is mounted now.
+/// Returns the btrfs subvolume that is currently mounted as the root.
 pub(super) fn mounted(layout: &Layout) -> Result<Subvolume, SnapshotError> {
     let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
     Ok(find(&table, layout.root())?)
 }
 
-/// [`super::left_behind`], for btrfs.
+/// Implements [`super::rollback_awaiting_reboot`] for btrfs.
 pub(super) fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     match mounted(layout) {
         Ok(root) => Ok(root.left_by()),
@@ -46,26 +48,27 @@ pub(super) fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotErr
     }
 }
 
-/// The kind of the root's file system.
+/// Returns the type of the root file system, such as `ext4`.
 pub(super) fn kind(layout: &Layout) -> Result<String, SnapshotError> {
     let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
     Ok(mount(&table, layout.root())?.kind)
 }
 
-/// Where the root comes from: a device, or the name that its file system has there.
+/// Returns the root's mount source: a device, or a ZFS dataset name.
 pub(super) fn source(layout: &Layout) -> Result<PathBuf, SnapshotError> {
     let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
     Ok(mount(&table, layout.root())?.source)
 }
 
-/// Where something is mounted.
+/// Returns all mount points that this process sees.
 pub(super) fn places() -> Result<BTreeSet<PathBuf>, SnapshotError> {
     let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
     Ok(mounts::all(&table).map(|mount| mount.place).collect())
 }
 
 impl Subvolume {
-    /// The plan, short, that was rolled back, if this is the root that it was on.
+    /// If a rollback has moved this subvolume aside, returns the short id of the plan that was
+    /// rolled back.
     pub(super) fn left_by(&self) -> Option<String> {
         let rest = Path::new(&self.name).strip_prefix(FOLDER).ok()?;
         let plan = rest.iter().next().unwrap_or_default().to_string_lossy().into_owned();
@@ -77,7 +80,7 @@ fn mount(table: &str, place: &Path) -> Result<Mount, Unfit> {
     mounts::all(table).rfind(|mount| mount.place == place).ok_or(Unfit::NotMounted)
 }
 
-/// The root in a mount table.
+/// Finds the btrfs subvolume that is mounted at `mount_point` in a mount table.
 fn find(table: &str, place: &Path) -> Result<Subvolume, Unfit> {
     let mount = mount(table, place)?;
     if mount.kind != "btrfs" {
@@ -92,8 +95,9 @@ fn find(table: &str, place: &Path) -> Result<Subvolume, Unfit> {
     Ok(Subvolume { name: name.to_owned(), id, source: mount.source })
 }
 
-/// Will the next boot start whatever has this name, kernel and all? The boot loader has told the
-/// kernel where it was loaded from, and which root it gets.
+/// Checks that the next boot takes both the kernel and the root from the subvolume that is then
+/// called `name`. The kernel command line shows where the boot loader found the kernel, and how the
+/// root is selected.
 pub(super) fn starts_by_name(cmdline: &str, name: &str) -> Result<(), Unfit> {
     let values = |key: &'static str| {
         cmdline.split_whitespace().filter_map(move |word| word.strip_prefix(key))

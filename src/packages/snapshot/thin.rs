@@ -1,4 +1,4 @@
-//! Taking a snapshot of a thin volume, and going back to it.
+//! Takes a snapshot of a root on an LVM thin volume, and rolls back by merging that snapshot.
 
 use std::{fs, os::unix::fs::MetadataExt};
 
@@ -15,8 +15,8 @@ use super::{
     volume::{Volume, snapshot_name, taken_for},
 };
 
-/// Takes a snapshot of the root before a plan, and remembers what `/boot` has in it. Those of other
-/// plans are removed, but not one that may be needed yet.
+/// Takes a snapshot of the root before a plan is installed, and records the digest of `/boot`.
+/// First removes the snapshots of other plans, unless they may still be needed.
 pub(super) async fn take(
     layout: &Layout,
     id: &PlanId,
@@ -30,8 +30,9 @@ pub(super) async fn take(
     Ok(Volume { boot: Some(boot), ..root })
 }
 
-/// Has the next boot start the snapshot. An error: nothing has changed. What LVM has been told to do
-/// is durable; what it said when it was told so is not believed, but what it shows afterwards.
+/// Makes the next boot start the snapshot. An outer error means that nothing has changed; an inner
+/// error means that the result is unknown. LVM commands are durable. Success is judged by listing
+/// the volumes again, not by the command's exit status.
 pub(super) async fn go_back(
     layout: &Layout,
     id: &PlanId,
@@ -53,7 +54,8 @@ pub(super) async fn go_back(
     }
 }
 
-/// Does the next boot start the snapshot, or has one done so?
+/// Returns whether the snapshot of plan `id` will be merged at the next boot, or has been merged
+/// already.
 fn is_gone_back(root: &Volume, volumes: &[Shown], id: &PlanId) -> bool {
     match root.snapshot(volumes, id) {
         Some(snapshot) => snapshot.is_merging(),
@@ -61,7 +63,8 @@ fn is_gone_back(root: &Volume, volumes: &[Shown], id: &PlanId) -> bool {
     }
 }
 
-/// [`super::left_behind`], for LVM, which is asked only where a plan was rolled back.
+/// Implements [`super::rollback_awaiting_reboot`] for LVM. Runs LVM commands only if a plan with an
+/// LVM snapshot was rolled back.
 pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     let thin = |(id, root)| match root {
         Root::LvmThin(root) => Some((id, root)),
@@ -80,15 +83,15 @@ pub(super) async fn left_behind(layout: &Layout) -> Result<Option<String>, Snaps
     Ok(back.iter().find(left).map(|(id, _)| id.short().to_owned()))
 }
 
-/// The numbers of the root's device.
+/// Returns the major and minor number of the root's block device.
 pub(super) fn device(layout: &Layout) -> Result<(u32, u32), SnapshotError> {
     let path = layout.root();
     let device = fs::metadata(path).map_err(SnapshotError::io("examine", path))?.dev();
     Ok((rustix::fs::major(device), rustix::fs::minor(device)))
 }
 
-/// Removes the snapshots of all plans but those on trial. What cannot be removed stays; the journal
-/// says why.
+/// Removes the snapshots of all plans that are no longer in use, and any leftovers of the plan
+/// `current`. A failure is only logged, unless it concerns `current`.
 async fn prune(layout: &Layout, root: &Volume, keep: &PlanId) -> Result<(), SnapshotError> {
     for shown in &lvm::volumes().await? {
         let Some(id) = taken_for(shown).filter(|id| root.snapshot_is(shown, id)) else { continue };
@@ -96,7 +99,7 @@ async fn prune(layout: &Layout, root: &Volume, keep: &PlanId) -> Result<(), Snap
             continue;
         }
         if let Err(error) = lvm::remove(&root.before(&id)).await {
-            tracing::warn!("the snapshot {} stays: {}", root.before(&id), chain(&error));
+            tracing::warn!("cannot remove the snapshot {}: {}", root.before(&id), chain(&error));
             if id == *keep {
                 return Err(error);
             }
@@ -105,8 +108,8 @@ async fn prune(layout: &Layout, root: &Volume, keep: &PlanId) -> Result<(), Snap
     Ok(())
 }
 
-/// Removes the snapshot from before a plan that is confirmed: it takes room in the pool, and more with
-/// each change of the root. One that is merging stays.
+/// Removes the snapshot of a confirmed plan, because it uses more of the pool with every change to
+/// the root. A snapshot that is being merged is kept.
 pub(super) async fn free(id: &PlanId, root: &Volume) -> Result<(), SnapshotError> {
     match root.snapshot(&lvm::volumes().await?, id) {
         Some(snapshot) if !snapshot.is_merging() => lvm::remove(&root.before(id)).await,

@@ -1,4 +1,5 @@
-//! The top level of the root's file system, mounted for a moment.
+//! Temporarily mounts the top level of the root's btrfs file system, and wraps the btrfs commands
+//! that manage the subvolumes there.
 
 use std::{
     ffi::CString,
@@ -20,10 +21,10 @@ use super::{
     subvolume::{FOLDER, Subvolume},
 };
 
-/// Where it is mounted: in /run, where nothing is ever removed with all that is below it.
+/// Where the btrfs top level is mounted. It is in /run, where nothing is deleted recursively.
 const PLACE: &str = "run/lockkeeper-executor/top";
 
-/// The top level, where only root sees it, until this is dropped.
+/// A mount of the btrfs top level that only root can enter. Dropping it unmounts the file system.
 #[derive(Debug)]
 pub(super) struct Top {
     place: PathBuf,
@@ -34,7 +35,7 @@ impl Top {
         let place = layout.at(PLACE);
         let make = fs::DirBuilder::new().recursive(true).mode(0o700).create(&place);
         make.map_err(SnapshotError::io("create", &place))?;
-        // One that was cut off may have left its mount.
+        // An interrupted executor may have left its mount behind.
         while is_mount(&place)? {
             unmount(&place, UnmountFlags::DETACH)
                 .map_err(|error| SnapshotError::io("unmount", &place)(error.into()))?;
@@ -46,27 +47,28 @@ impl Top {
         Ok(Self { place })
     }
 
-    /// Whatever has the root's name.
+    /// Returns the path of the subvolume that currently has the root's name.
     pub(super) fn named(&self, root: &Subvolume) -> PathBuf {
         self.place.join(&root.name)
     }
 
-    /// The folder of all snapshots.
+    /// Returns the directory that holds all of lockkeeper's snapshots.
     pub(super) fn folder(&self) -> PathBuf {
         self.place.join(FOLDER)
     }
 
-    /// The root as it was before a plan: the snapshot, which nobody can write to.
+    /// Returns the path of the read-only snapshot that is taken before plan `id`.
     pub(super) fn before(&self, id: &PlanId) -> PathBuf {
         self.folder().join(id.as_str()).join("before")
     }
 
-    /// The copy of it that takes over the root's name; afterwards the root that was rolled back.
+    /// Returns the path of the writable copy that a rollback swaps with the root. After the swap,
+    /// the old root is at this path.
     pub(super) fn aside(&self, id: &PlanId) -> PathBuf {
         self.folder().join(id.as_str()).join("aside")
     }
 
-    /// Everything done so far outlives a power cut.
+    /// Syncs the file system, so that all changes so far survive a power cut.
     pub(super) fn sync(&self) -> Result<(), SnapshotError> {
         File::open(&self.place)
             .and_then(|top| Ok(syncfs(top)?))
@@ -77,34 +79,35 @@ impl Top {
 impl Drop for Top {
     fn drop(&mut self) {
         if let Err(error) = unmount(&self.place, UnmountFlags::DETACH) {
-            tracing::warn!(%error, "{} stays mounted", self.place.display());
+            tracing::warn!(%error, "cannot unmount {}", self.place.display());
         }
         let _ = fs::remove_dir(&self.place);
     }
 }
 
-/// Is something mounted there? (There is nothing to see of bind mounts, which we do not make.)
+/// Returns whether a file system is mounted at `mount_point`. Bind mounts are not detected, but
+/// lockkeeper makes none here.
 fn is_mount(place: &Path) -> Result<bool, SnapshotError> {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev());
     let differs = || io::Result::Ok(device(place)? != device(&place.join(".."))?);
     differs().map_err(SnapshotError::io("examine", place))
 }
 
-/// Whether a snapshot can be changed.
+/// Whether a btrfs snapshot is created read-only or writable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     ReadOnly,
     Writable,
 }
 
-/// Makes a snapshot of a subvolume.
+/// Creates a snapshot of the subvolume `source` at `destination`.
 pub(super) async fn snapshot(of: &Path, at: &Path, access: Mode) -> Result<(), SnapshotError> {
     let flags: &[&str] = if access == Mode::ReadOnly { &["-r"] } else { &[] };
     let made = Command::new("btrfs").args(["subvolume", "snapshot"]).args(flags).arg(of).arg(at);
     Ok(made.output().await.map(|_| ())?)
 }
 
-/// Removes a subvolume with all that is in it; it need not exist.
+/// Deletes a subvolume with its contents. A missing subvolume is not an error.
 pub(super) async fn delete(path: &Path) -> Result<(), SnapshotError> {
     if !path.exists() {
         return Ok(());
@@ -112,14 +115,14 @@ pub(super) async fn delete(path: &Path) -> Result<(), SnapshotError> {
     Ok(Command::new("btrfs").args(["subvolume", "delete"]).arg(path).output().await.map(|_| ())?)
 }
 
-/// The number of a subvolume.
+/// Returns the id of the subvolume at `path`.
 pub(super) async fn number(path: &Path) -> Result<u64, SnapshotError> {
     let said =
         Command::new("btrfs").args(["inspect-internal", "rootid"]).arg(path).output().await?;
     said.trim().parse().map_err(|_| SnapshotError::Output(said.trim().to_owned()))
 }
 
-/// Exchanges the names of two subvolumes, in one step (rename(2), `RENAME_EXCHANGE`).
+/// Atomically exchanges the names of two subvolumes (rename(2) with `RENAME_EXCHANGE`).
 pub(super) fn exchange(a: &Path, b: &Path) -> Result<(), SnapshotError> {
     renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)
         .map_err(|error| SnapshotError::io("rename", a)(error.into()))

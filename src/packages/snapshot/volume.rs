@@ -1,73 +1,77 @@
-//! Which thin volume the root is, and how full its pool is.
+//! Identifies the LVM thin volume that is the root, and checks that its pool has room for a
+//! snapshot.
 
 use lockkeeper_core::packages::plan::PlanId;
 use serde::{Deserialize, Serialize};
 
 use super::{error::Unfit, lvm::Shown};
 
-/// How full a pool may be, in percent, of data and of metadata: a full one stops the root.
+/// No snapshot is taken once this percentage of a thin pool's data or metadata is used, because a
+/// full pool stalls the root file system.
 const FULL: f64 = 80.0;
 
-/// The thin volume that is the root.
+/// The LVM thin volume that is the root file system, as stored with a plan's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its group.
+    /// Name of the volume group.
     pub group: String,
-    /// Its name.
+    /// Name of the logical volume.
     pub volume: String,
-    /// LVM's own name for it, which outlives all others.
+    /// The logical volume's UUID, which survives renames and merges.
     pub uuid: String,
-    /// Its number in the pool: that of the snapshot, when that has been merged.
+    /// The volume's device id in its thin pool. After a merge, the volume has the snapshot's id.
     pub thin: u64,
-    /// What `/boot` had in it when the snapshot was taken.
+    /// Digest of the contents of `/boot` when the snapshot was taken.
     #[serde(default)]
     pub boot: Option<String>,
 }
 
 impl Volume {
-    /// The snapshot from before a plan.
+    /// Returns `group/name` of the snapshot that is taken before plan `id`.
     pub(super) fn before(&self, id: &PlanId) -> String {
         format!("{}/{}", self.group, snapshot_name(id))
     }
 
-    /// For LVM.
+    /// Returns `group/volume`, the form in which LVM commands take the root volume.
     pub(super) fn path(&self) -> String {
         format!("{}/{}", self.group, self.volume)
     }
 
-    /// The snapshot from before a plan, among all volumes, if it is one of this root.
+    /// Finds this root's snapshot for plan `id` among `volumes`.
     pub(super) fn snapshot<'a>(&self, volumes: &'a [Shown], id: &PlanId) -> Option<&'a Shown> {
         volumes.iter().find(|shown| self.snapshot_is(shown, id))
     }
 
-    /// Is it the snapshot from before a plan, and one of this root?
+    /// Returns whether `volume` is this root's snapshot for plan `id`.
     pub(super) fn snapshot_is(&self, shown: &Shown, id: &PlanId) -> bool {
         (&shown.group, &shown.origin) == (&self.group, &self.volume)
             && shown.name == snapshot_name(id)
     }
 }
 
-/// Without a hyphen: device-mapper has each twice, and names have an end.
+/// Name prefix of lockkeeper's LVM snapshots. It has no hyphen, because device-mapper doubles
+/// hyphens and limits the length of names.
 const PREFIX: &str = "lockkeeper_";
 
-/// What a snapshot is called, in the group of its root.
+/// Returns the name of a plan's snapshot within the root's volume group.
 pub(super) fn snapshot_name(id: &PlanId) -> String {
     format!("{PREFIX}{id}")
 }
 
-/// The plan that a snapshot was taken before.
+/// Returns the plan that `volume` was taken for, if it is named like one of lockkeeper's snapshots.
 pub(super) fn taken_for(shown: &Shown) -> Option<PlanId> {
     PlanId::parse(shown.name.strip_prefix(PREFIX)?).ok()
 }
 
-/// The root's volume, by the numbers of its device, if its pool has room for a snapshot.
+/// Finds the root's thin volume by its device number, and checks that its pool has room for a
+/// snapshot.
 pub(super) fn find(volumes: &[Shown], major: u32, minor: u32) -> Result<Volume, Unfit> {
     let root = volumes.iter().find(|shown| shown.is_device(major, minor)).ok_or(Unfit::NotThin)?;
     let thin = root.thin().ok_or(Unfit::NotThin)?;
     let is_pool = |shown: &&Shown| shown.group == root.group && shown.name == root.pool;
     let pool = volumes.iter().find(is_pool).ok_or(Unfit::NotThin)?;
     for (what, percent) in [("data", &pool.data), ("metadata", &pool.metadata)] {
-        // One that cannot be determined is none.
+        // A pool whose usage cannot be parsed counts as full.
         if !percent.parse().is_ok_and(|percent: f64| percent < FULL) {
             return Err(Unfit::Full { pool: pool.name.clone(), what, percent: percent.clone() });
         }
@@ -94,10 +98,10 @@ mod tests {
         assert_eq!((root.path(), root.thin), ("lab/root".to_owned(), 1));
         assert_eq!(root, find(&taken(), 253, 4).unwrap());
         assert_eq!(root, find(&merging(), 253, 4).unwrap());
-        // The snapshot that was merged has the root's name, and LVM's own, and keeps its number; the
-        // device has others after each boot.
+        // After the merge, the volume has the root's name and UUID, but the snapshot's thin id.
+        // Device numbers change with each boot.
         assert_eq!(find(&merged(), 253, 6).unwrap(), Volume { thin: 3, ..root });
-        // The pool, a volume in no pool, a partition.
+        // These devices are the pool itself, a volume outside any pool, and a partition.
         for (major, minor) in [(253, 2), (253, 6), (254, 1)] {
             assert_eq!(find(&before(), major, minor), Err(Unfit::NotThin), "{minor}");
         }

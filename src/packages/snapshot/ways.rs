@@ -1,4 +1,5 @@
-//! When a snapshot is taken, and when it is gone back to.
+//! The life cycle of a plan's snapshot: arranged during staging, taken before the installation,
+//! then restored or discarded. Dispatches to the btrfs, LVM and ZFS backends.
 
 use lockkeeper_config::settings::Snapshot as Choice;
 use lockkeeper_core::{
@@ -18,14 +19,13 @@ use crate::{
     plans::{self, Outcome},
 };
 
-/// Arranges for a staged plan to begin with a snapshot, if that is configured, and to be gone back
-/// from by it. A plan that changes what lies outside of the root does not: a part of the boot loader,
-/// or a kernel where `/boot` is a file system of its own. `has_room`: is there enough for a plan
-/// beside all that it replaces?
+/// Arranges for a snapshot to be taken before a staged plan is installed, if that is configured. A
+/// plan that changes files outside the root gets none: a boot loader update, or a kernel update
+/// where `/boot` is a separate file system. `has_room` checks that there is space for both the plan
+/// and the files that it replaces.
 ///
 /// # Errors
-/// When going back to a snapshot of this root would not do what it should, or there is too little
-/// room for one.
+/// If a rollback by snapshot would not work on this root, or there is too little space.
 pub async fn arrange(
     layout: &Layout,
     id: &PlanId,
@@ -44,7 +44,7 @@ pub async fn arrange(
     };
     if let Some(name) = outside {
         let plan = id.short();
-        tracing::info!(plan, "no snapshot: a part of {name} lies outside of the root");
+        tracing::info!(plan, "taking no snapshot: {name} changes files outside the root file system");
         return Ok(());
     }
     let root = check(layout, choice).await?;
@@ -52,11 +52,11 @@ pub async fn arrange(
     plans::set_snapshot(layout, id, &Arranged { root, taken: false })
 }
 
-/// Takes the snapshot that staging has arranged, durably; nothing to do when there is none to take.
-/// Snapshots of other plans are removed, but not one that may be needed yet.
+/// Takes the durable snapshot that staging has arranged, unless there is none or it exists already.
+/// Removes the snapshots of other plans, unless they may still be needed.
 ///
 /// # Errors
-/// When it cannot be taken: then the plan must not be begun.
+/// If the snapshot cannot be taken. The plan must not be installed then.
 pub async fn take(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     let Some(arranged) = plans::snapshot(layout, id)?.filter(|arranged| !arranged.taken) else {
         return Ok(());
@@ -78,8 +78,8 @@ pub async fn take(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     Ok(())
 }
 
-/// Goes back to the snapshot that was taken before a plan: the next boot starts it. `None` when there
-/// is none, or it cannot be gone back to: then nothing has changed.
+/// Rolls back to the snapshot that was taken before a plan, which takes effect at the next boot.
+/// Returns `None`, having changed nothing, if there is no snapshot or it cannot be restored.
 pub async fn go_back(layout: &Layout, id: &PlanId) -> Result<Option<Outcome>, PackageError> {
     let Some(arranged) = plans::snapshot(layout, id)?.filter(|arranged| arranged.taken) else {
         return Ok(None);
@@ -93,14 +93,14 @@ pub async fn go_back(layout: &Layout, id: &PlanId) -> Result<Option<Outcome>, Pa
         Ok(Ok(())) => Some(Outcome::Complete),
         Ok(Err(error)) => Some(Outcome::Failed { reason: chain(&error) }),
         Err(error) => {
-            tracing::warn!("no rollback by snapshot, so by packages: {}", chain(&error));
+            tracing::warn!("cannot roll back by snapshot, using the saved packages instead: {}", chain(&error));
             None
         }
     })
 }
 
-/// A plan that is being confirmed needs its snapshot no more. On btrfs it stays until the next one, for
-/// people to look into; in a pool it would take the more room the longer it is there.
+/// Removes the snapshot of a plan that is being confirmed, because an LVM or ZFS snapshot uses more
+/// of its pool over time. A btrfs snapshot is kept for inspection until the next one is taken.
 pub async fn free(layout: &Layout, id: &PlanId) {
     if plans::is_under_way(layout, id).unwrap_or(true) {
         return;
@@ -112,15 +112,15 @@ pub async fn free(layout: &Layout, id: &PlanId) {
         Root::Zfs(root) => (clone::free(id, root).await, root.before(id)),
     };
     if let Err(error) = freed {
-        tracing::warn!("the snapshot {before} stays: {}", chain(&error));
+        tracing::warn!("cannot remove the snapshot {before}: {}", chain(&error));
     }
 }
 
-/// The plan whose rollback waits for the next boot: this machine still runs on the root that was gone
-/// back from.
+/// Returns the short id of a plan whose rollback by snapshot awaits a reboot, that is, the machine
+/// still runs on the updated root.
 ///
 /// # Errors
-/// When the mount table, LVM or ZFS cannot be read.
+/// If the mount table or the state of LVM or ZFS cannot be read.
 pub async fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
     if let Some(left) = subvolume::left_behind(layout)? {
         return Ok(Some(left));

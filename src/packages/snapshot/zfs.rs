@@ -1,39 +1,41 @@
-//! ZFS's own programs, and what they tell of a pool.
+//! Runs the `zfs` and `zpool` tools, and parses their reports on a pool.
 
 use lockkeeper_core::packages::plan::PlanId;
 
 use super::{error::SnapshotError, outside};
 
-/// The door of the kernel's module. Where it is missing we have no devices at all.
+/// The ZFS kernel module's control device. If it is missing, this process is in a sandbox without
+/// devices.
 const DOOR: &str = "/dev/zfs";
-/// What is asked of each dataset.
+/// The properties that `zfs list` is asked to report for each dataset.
 const FIELDS: &str =
     "name,type,guid,origin,mountpoint,canmount,org.lockkeeper:plan,org.lockkeeper:left";
-/// On the copy of a snapshot: the plan that is rolled back with it.
+/// The user property of a clone that holds the id of the plan that it rolls back.
 const PLAN: &str = "org.lockkeeper:plan";
-/// On the copy of a snapshot: number and name of the root that is left for it.
+/// The user property of a clone that holds the GUID and name of the old root that it replaces.
 const LEFT: &str = "org.lockkeeper:left";
-/// What a copy does not have of its root: room that is set aside would be so twice, and where a key
-/// lies is known by the dataset that it belongs to.
+/// Properties that a clone does not take from the root. Reservations would be counted twice, the
+/// key location belongs to the dataset that owns the key, and lockkeeper sets its own properties
+/// afresh.
 const NOT_COPIED: [&str; 5] = ["reservation", "refreservation", "keylocation", PLAN, LEFT];
 
-/// A pool as ZFS shows it.
+/// A ZFS pool's boot dataset and its list of datasets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pool {
-    /// The file system that its property `bootfs` names, if it does.
+    /// The dataset that the pool's `bootfs` property names, if it is set.
     pub bootfs: Option<String>,
-    /// All that is in it.
+    /// All file systems, volumes and snapshots in the pool.
     pub datasets: Vec<Shown>,
 }
 
-/// A file system, a volume or a snapshot.
+/// A ZFS file system, volume or snapshot, as `zfs list` reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Shown {
     pub name: String,
     kind: String,
-    /// The number that it keeps whatever it is called.
+    /// The dataset's GUID, which survives a rename.
     pub guid: u64,
-    /// The snapshot that it began as.
+    /// For a clone, the snapshot that it was created from.
     pub origin: Option<String>,
     pub mountpoint: String,
     pub canmount: String,
@@ -42,51 +44,52 @@ pub(super) struct Shown {
 }
 
 impl Shown {
-    /// Is it a file system, and no snapshot or volume?
+    /// Returns whether the dataset is a file system, as opposed to a snapshot or a volume.
     pub(super) fn is_file_system(&self) -> bool {
         self.kind == "filesystem"
     }
 
-    /// The plan that was rolled back with it, if it is a copy of a snapshot of ours.
+    /// Returns the plan that this dataset rolls back, if it is one of lockkeeper's clones.
     pub(super) fn plan(&self) -> Option<PlanId> {
         self.is_file_system().then(|| PlanId::parse(&self.plan).ok()).flatten()
     }
 
-    /// Number and name of the root that was left for it, if it is a copy of a snapshot of ours.
+    /// Returns the GUID and name of the old root that this dataset replaces, if it is one of
+    /// lockkeeper's clones.
     pub(super) fn left(&self) -> Option<(u64, &str)> {
         let (guid, name) = self.left.split_once(' ')?;
         self.is_file_system().then_some((guid.parse().ok()?, name))
     }
 }
 
-/// A pool, and what is in it.
+/// Reads the `bootfs` and the datasets of the pool `name`.
 pub(super) async fn pool(name: &str) -> Result<Pool, SnapshotError> {
     let bootfs = run("zpool", &["get", "-H", "-o", "value", "bootfs", name]).await?;
     let all = ["list", "-H", "-p", "-r", "-t", "filesystem,volume,snapshot", "-o", FIELDS, name];
     parse(&bootfs, &run("zfs", &all).await?)
 }
 
-/// The pools that name a file system to boot from.
+/// Lists the pools whose `bootfs` property is set.
 pub(super) async fn bootable() -> Result<Vec<String>, SnapshotError> {
     let all = run("zpool", &["list", "-H", "-o", "name,bootfs"]).await?;
     let pools = all.lines().filter_map(|line| line.split_once('\t'));
     Ok(pools.filter(|(_, bootfs)| *bootfs != "-").map(|(name, _)| name.to_owned()).collect())
 }
 
-/// One property of a dataset, in numbers where it is one.
+/// Returns the value of one property of a dataset. Numbers are exact, without a unit.
 pub(super) async fn value(name: &str, property: &str) -> Result<String, SnapshotError> {
     let said = run("zfs", &["get", "-H", "-p", "-o", "value", property, name]).await?;
     Ok(said.trim().to_owned())
 }
 
-/// The snapshot of a file system that was taken last.
+/// Returns the name of a file system's most recent snapshot.
 pub(super) async fn newest_snapshot(name: &str) -> Result<Option<String>, SnapshotError> {
     let by_time =
         ["list", "-H", "-t", "snapshot", "-d", "1", "-o", "name", "-s", "createtxg", name];
     Ok(run("zfs", &by_time).await?.lines().last().map(str::to_owned))
 }
 
-/// What `zpool get` and `zfs list` have printed.
+/// Parses the output of `zpool get bootfs` and `zfs list`.
 pub(super) fn parse(bootfs: &str, list: &str) -> Result<Pool, SnapshotError> {
     let unknown = |line: &str| SnapshotError::Dataset(line.to_owned());
     let bootfs = match bootfs.trim_end_matches('\n') {
@@ -115,13 +118,14 @@ fn shown(line: &str) -> Option<Shown> {
     })
 }
 
-/// Makes a snapshot; durable.
+/// Creates a snapshot, which is durable on return.
 pub(super) async fn snapshot(name: &str) -> Result<(), SnapshotError> {
     run("zfs", &["snapshot", name]).await.map(drop)
 }
 
-/// Makes a file system of a snapshot, with what was set for the one it is a snapshot of; durable. It
-/// says which plan it is for, and which root is left for it. Nothing mounts it.
+/// Clones `snapshot` as the file system `name`, with the properties that are set on `old_root`.
+/// User properties record the plan and the old root. The clone is durable on return, and is not
+/// mounted.
 pub(super) async fn copy(
     snapshot: &str,
     name: &str,
@@ -139,34 +143,35 @@ pub(super) async fn copy(
     run("zfs", &arguments).await.map(drop)
 }
 
-/// The properties a copy gets, of those that are set for its root.
+/// Selects the properties that a clone takes over from the `zfs get` output for the root, as
+/// `property=value`.
 fn copied(set: &str) -> Vec<String> {
     let properties = set.lines().filter_map(|line| line.split_once('\t'));
     let copied = properties.filter(|(property, _)| !NOT_COPIED.contains(property));
     copied.map(|(property, value)| format!("{property}={value}")).collect()
 }
 
-/// Has the next boot start a file system; durable, and in one step.
+/// Sets the file system that the next boot starts. The change is atomic and durable.
 pub(super) async fn boot(pool: &str, name: &str) -> Result<(), SnapshotError> {
     run("zpool", &["set", &format!("bootfs={name}"), pool]).await.map(drop)
 }
 
-/// Makes a copy stand by itself: what it began as is a snapshot of its own then.
+/// Promotes a clone, so that it owns its origin snapshot and no longer depends on the old root.
 pub(super) async fn promote(name: &str) -> Result<(), SnapshotError> {
     run("zfs", &["promote", name]).await.map(drop)
 }
 
-/// Gives a file system another name, without mounting anything again.
+/// Renames a file system without remounting it.
 pub(super) async fn rename(name: &str, to: &str) -> Result<(), SnapshotError> {
     run("zfs", &["rename", "-u", name, to]).await.map(drop)
 }
 
-/// No root is left for a file system any more.
+/// Clears the property of a clone that names the old root that it replaced.
 pub(super) async fn forget_left(name: &str) -> Result<(), SnapshotError> {
     run("zfs", &["inherit", LEFT, name]).await.map(drop)
 }
 
-/// Removes a snapshot, or a file system that has none, and nothing else with it.
+/// Destroys a snapshot, or a file system without snapshots. Never recurses.
 pub(super) async fn destroy(name: &str) -> Result<(), SnapshotError> {
     run("zfs", &["destroy", name]).await.map(drop)
 }
@@ -179,8 +184,8 @@ async fn run(program: &str, arguments: &[&str]) -> Result<String, SnapshotError>
 pub(super) mod tests {
     use super::*;
 
-    /// A root before it had a snapshot, with one, with a copy of that, with the copy to be booted, and
-    /// after that when the copy has taken the place of the root that was left.
+    /// Returns a recorded pool from before the snapshot. The next four fixtures show the snapshot
+    /// taken, the clone created, `bootfs` set to the clone, and the old root replaced by the clone.
     pub(in super::super) fn before() -> Pool {
         recorded(include_str!("../../../tests/fixtures/zfs/debian-12/before.txt"))
     }
