@@ -1,4 +1,4 @@
-//! Everything that can happen next in a world.
+//! Lists the actions that can happen next in a simulated `World`, with and without faults.
 
 use lockkeeper_core::cycle::{
     effect::Effect,
@@ -8,24 +8,26 @@ use lockkeeper_core::cycle::{
 
 use crate::world::{Action, Flight, Spoil, World};
 
-/// Kinds of bad luck, and of admins, that a search allows. Each event costs one of the budget.
+/// The kinds of faults and admin interventions that a search may inject. Each injected action uses
+/// one unit of the fault budget.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Luck {
     pub crashes: bool,
     pub power_cuts: bool,
     pub lost_answers: bool,
-    /// Refusals, inhibitors, unknown answers, failed installations, reboots that never come, sickness.
+    /// Refused operations, inhibitors, unknown evidence, failed installations, reboots that never
+    /// happen, and unhealthy workloads.
     pub obstacles: bool,
-    /// Windows close and open, acting is switched off and on.
+    /// The maintenance window closes and opens, and the policy switches automatic updates off and
+    /// on.
     pub policy: bool,
-    /// Admins ask nodes.
+    /// Admins send reboot, cancel and check requests to nodes.
     pub asks: bool,
-    /// Admins lock, unlock, halt, resume, change `max`.
+    /// Admins lock and unlock nodes, halt and resume the group, and change its number of slots.
     pub force: bool,
 }
 
 impl Luck {
-    /// Everything.
     pub fn all() -> Self {
         Self {
             crashes: true,
@@ -39,7 +41,8 @@ impl Luck {
     }
 }
 
-/// What can happen without bad luck. Some of these turn out not to be possible.
+/// Returns the actions that can happen without a fault. `World::try_action` may still reject some
+/// of them as impossible.
 pub fn ordinary(world: &World) -> Vec<Action> {
     let mut actions = Vec::new();
     for (n, node) in world.nodes.iter().enumerate() {
@@ -69,8 +72,8 @@ pub fn ordinary(world: &World) -> Vec<Action> {
     actions
 }
 
-/// Reboots that may come as soft ones. Only the first one of a boot does not help: the next one for the
-/// same reasons is not a soft one.
+/// Returns the pending reboots as soft reboots. Only the first soft reboot of a boot may be
+/// ineffective, because the next reboot for the same reasons is a full one.
 pub fn soft_reboots(world: &World) -> Vec<Action> {
     let mut actions = Vec::new();
     for (n, node) in world.nodes.iter().enumerate().filter(|(_, node)| node.machine.reboot_pending)
@@ -93,7 +96,7 @@ fn flight_goes_on(n: usize, flight: &Flight) -> Vec<Action> {
     }
 }
 
-/// What can happen with bad luck.
+/// Returns the faults and admin interventions of the allowed kinds that can happen next.
 pub fn unlucky(world: &World, luck: Luck) -> Vec<Action> {
     let mut actions = Vec::new();
     for n in 0..world.nodes.len() {

@@ -1,6 +1,6 @@
-//! A fleet follows a rollout: each node decides for itself, by the same code as on a real one, and
-//! together they keep to the plan.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
+//! Simulates a large fleet during a gradual rollout. Each node decides independently with the
+//! production code, and the fleet as a whole must follow the planned ramp.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -19,7 +19,7 @@ const NODES: usize = 20_000;
 const DAY: u64 = 24 * 60 * 60;
 const MINUTE: u64 = 60;
 
-/// A small generator, so that every run is the same (Marsaglia's xorshift).
+/// A seeded random number generator (Marsaglia's xorshift), so that every run is identical.
 struct Random(u64);
 
 impl Random {
@@ -43,8 +43,8 @@ fn rollout_of(version: Version) -> Listing {
     listing
 }
 
-/// When each node takes the release, in seconds after the start; by the node's number. Nodes look every
-/// 45 ± 5 minutes, and when it is their turn.
+/// Maps each node's number to the time at which it takes the release, in seconds after the rollout
+/// starts. Nodes poll every 45 ± 5 minutes, and also when the rollout reaches them.
 fn take(listing: &Listing, random: &mut Random) -> BTreeMap<usize, u64> {
     let mut taken = BTreeMap::new();
     for number in 0..NODES {
@@ -65,10 +65,10 @@ fn take(listing: &Listing, random: &mut Random) -> BTreeMap<usize, u64> {
             }
             let poll = now + Duration::from_secs(40 * MINUTE + random.below(10 * MINUTE));
             now = choice.next_change(now).map_or(poll, |turn| turn.min(poll));
-            assert!(now < start() + Duration::from_secs(2 * DAY), "node {number} never gets it");
+            assert!(now < start() + Duration::from_secs(2 * DAY), "node {number} never gets the release");
         }
         let after = now.duration_since(start()).as_secs();
-        taken.insert(number, u64::try_from(after).expect("nobody takes it before it begins"));
+        taken.insert(number, u64::try_from(after).expect("no node takes the release before the rollout starts"));
     }
     taken
 }
@@ -100,7 +100,7 @@ fn other_nodes_go_first_with_another_release() {
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         let both = tenths[one].intersection(&tenths[other]).count();
         let overlap = both as f64 / (NODES / 10) as f64;
-        println!("overlap of two first tenths: {:.1} %", overlap * 100.0);
+        println!("overlap between the first 10 % of nodes of two releases: {:.1} %", overlap * 100.0);
         assert!((0.08..=0.12).contains(&overlap), "{overlap}");
     }
 }

@@ -1,16 +1,16 @@
-//! Random lives of small fleets: whatever happens, every promise is kept at every step, and when
-//! nothing goes wrong any more, all nodes find their end.
+//! Property tests that run random simulations of small fleets. Every invariant must hold at every
+//! step, and once faults stop, all nodes must finish their updates.
 //!
-//! The world is the honest one of `crate::world` with real delays, clocks that jump, checks that
-//! find several releases, and a state file that is written and read again at every death. A failure
-//! prints the shortest life that shows it and its seed, which goes to `core_properties.regressions`.
+//! The simulations use `crate::world` with real delays, clock jumps, several releases, and a state
+//! file that is serialized and parsed again at every crash. A failure prints the shortest failing
+//! simulation and its seed, which is saved in `core_properties.regressions`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::print_stdout,
     clippy::unnecessary_wraps,
     clippy::struct_excessive_bools,
-    reason = "builders, reports and switches of the tests"
+    reason = "tests panic and print reports, builders wrap their results, and the models consist of flags"
 )]
 
 use std::{collections::BTreeSet, time::Duration};
@@ -40,20 +40,23 @@ use crate::chances::{self, Luck};
 use crate::machine::{self, Release, image, release};
 use crate::world::{Action, Outcomes, Rules, Setup, Violation, World, name};
 
-/// So many phases has the cycle.
+/// The number of phases in the update cycle.
 const PHASES: usize = 17;
 
-/// One life: which chance is taken each time.
+/// The random inputs of one simulation: the fleet, its releases, and the choice of action at each
+/// step.
 #[derive(Clone, Debug)]
 struct Life {
     nodes: usize,
     max: u32,
-    /// Of each release: needs a reboot, is bad, is a whole system.
+    /// For each release: whether it needs a reboot, makes nodes unhealthy, and is a system image.
     releases: Vec<(bool, bool, bool)>,
-    /// Seconds after the window opened that it begins.
+    /// The start of the simulation, in seconds after the maintenance window opened.
     begins: i64,
-    /// Out of ten: how often something goes wrong.
+    /// Each level adds 7 % to the probability that a step injects a fault.
     trouble: u8,
+    /// For each step, two random numbers that select the category of action and the action within
+    /// it.
     chances: Vec<(u8, u16)>,
 }
 
@@ -73,17 +76,18 @@ fn lives(nodes: std::ops::Range<usize>, length: usize) -> impl Strategy<Value = 
     )
 }
 
-/// The step, which must be the same each time.
+/// Calls `step` twice and asserts that it is deterministic.
 fn same_step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let first = step(state, policy, now, event.clone());
-    assert_eq!(first, step(state, policy, now, event), "deterministic");
+    assert_eq!(first, step(state, policy, now, event), "step must be deterministic");
     first
 }
 
-/// The resume, which must be the same each time, also after one that died at once.
+/// Calls `resume` and asserts that it is deterministic, and that an immediate second restart keeps
+/// the phase, unless it fails the cycle.
 fn same_resume(state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
     let first = resume(state.clone(), boot, policy, now);
-    assert_eq!(first, resume(state, boot, policy, now), "deterministic");
+    assert_eq!(first, resume(state, boot, policy, now), "resume must be deterministic");
     let again = resume(first.state.clone(), boot, policy, now);
     let given_up = matches!(again.state.phase, Phase::Failed { halted: false, .. });
     let (is, was) = (again.state.phase.word(), first.state.phase.word());
@@ -91,16 +95,17 @@ fn same_resume(state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
     first
 }
 
-/// A state can be written down, does not wake up at once for ever, and knows why it waits.
+/// Checks that the new state survives serialization, that its next wake-up is in the future, and
+/// that every wait has a reason.
 fn audit(step: &Step, policy: &Policy, now: Now) -> Result<(), String> {
     let state = &step.state;
     let file = serde_json::to_string(state).map_err(|error| error.to_string())?;
     let read: State = serde_json::from_str(&file).map_err(|error| format!("{file}: {error}"))?;
     if read != (State { store: StoreSeen::default(), ..state.clone() }) {
-        return Err(format!("the state file says otherwise: {file}"));
+        return Err(format!("the state changed when it was saved and loaded: {file}"));
     }
     if next_wakeup(state, now) <= now.mono {
-        return Err(format!("wakes up at once, for ever: {file}"));
+        return Err(format!("the next wake-up is not in the future, so the agent would spin: {file}"));
     }
     let explanation = explain(state, policy, now);
     let mut verdicts = explanation.also.iter().chain([&explanation.verdict]);
@@ -113,7 +118,7 @@ fn real() -> Rules {
 
 fn setup(life: &Life, rules: Rules) -> Setup {
     let policies = |n| {
-        // Some of a fleet may install at boot.
+        // Every second node installs updates during a boot.
         let nightly = Policy { at_boot: n % 2 == 1, ..policy(&name(n)) };
         let off = Policy { act: false, ..nightly.clone() };
         let always = Policy { schedule: Schedule::default(), ..nightly.clone() };
@@ -137,7 +142,7 @@ fn setup(life: &Life, rules: Rules) -> Setup {
     }
 }
 
-/// What may happen next, by the chance taken.
+/// Maps one pair of random numbers to the next action.
 fn choose(world: &World, life: &Life, (kind, which): (u8, u16)) -> Option<Action> {
     let pick = |actions: &[Action]| {
         (!actions.is_empty()).then(|| actions[usize::from(which) % actions.len()])
@@ -163,10 +168,12 @@ fn choose(world: &World, life: &Life, (kind, which): (u8, u16)) -> Option<Action
     }
 }
 
-/// What happened in some lives: the kind of event, and the phase it found a node in.
+/// The crashes and power cuts injected so far, as pairs of the fault's name and the phase that it
+/// hit.
 type Seen = BTreeSet<(&'static str, &'static str)>;
 
-/// Lives a life, with what becomes of it when nothing goes wrong any more.
+/// Runs the random actions of a simulation, then checks that the fleet converges without further
+/// faults.
 fn live(life: &Life, rules: Rules) -> Outcomes<()> {
     let setup = setup(life, rules);
     let (world, log) = begin(life, &setup, &mut Seen::new())?;
@@ -197,10 +204,10 @@ fn with_log(broken: &Violation, log: &[String]) -> Violation {
     Violation(format!("{}, after\n  {}", broken.0, log.join("\n  ")))
 }
 
-/// Rounds within which a fleet must find its end.
+/// The number of fault-free rounds within which a fleet must converge.
 const ROUNDS: usize = 3_000;
-/// Rounds without a change of phase after which nothing will come by itself: with ten minutes each,
-/// longer than between two checks.
+/// A fleet counts as idle after this many rounds without a phase change. At ten minutes per round,
+/// that is longer than the interval between two update checks.
 const QUIET_ROUNDS: usize = 8;
 
 fn settle(mut world: World, setup: &Setup) -> Outcomes<()> {
@@ -223,10 +230,11 @@ fn settle(mut world: World, setup: &Setup) -> Outcomes<()> {
     }
     world.rests()?;
     world.is_quiet(setup)?;
-    Err(Violation(format!("no end after {ROUNDS} rounds: {}", world.phases())))
+    Err(Violation(format!("no convergence after {ROUNDS} rounds: {}", world.phases())))
 }
 
-/// Everything that can happen by itself, once; then the time to the next wake-up passes.
+/// Performs each fault-free action once, then advances the clock to the next wake-up, or by ten
+/// minutes if the fleet is idle.
 fn round(world: &mut World, setup: &Setup, quiet: usize) -> Outcomes<()> {
     for n in 0..world.nodes.len() {
         if !world.holds(n) {
@@ -253,7 +261,8 @@ fn round(world: &mut World, setup: &Setup, quiet: usize) -> Outcomes<()> {
     Ok(())
 }
 
-/// In the end each node runs the newest release, or one that it denies after trying it.
+/// Checks that each node has installed or denied the newest release, and has not skipped a needed
+/// reboot.
 fn ended(world: &World, setup: &Setup) -> Outcomes<()> {
     for (n, node) in world.nodes.iter().enumerate() {
         let newest = machine::version_installed(&setup.releases, world.channel).unwrap();
@@ -268,7 +277,7 @@ fn ended(world: &World, setup: &Setup) -> Outcomes<()> {
     Ok(())
 }
 
-/// `PROPTEST_CASES` sets how many lives there are.
+/// Returns the proptest settings. `PROPTEST_CASES` overrides the number of simulations.
 fn config() -> ProptestConfig {
     let asked = std::env::var_os("PROPTEST_CASES").map(|_| ProptestConfig::default().cases);
     ProptestConfig {
@@ -288,13 +297,13 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn one_node_lives_well(life in lives(1..2, 300)) {
-        lives_well(&life)?;
+    fn one_node_keeps_invariants_and_converges(simulation in lives(1..2, 300)) {
+        lives_well(&simulation)?;
     }
 
     #[test]
-    fn small_fleets_live_well(life in lives(2..4, 500)) {
-        lives_well(&life)?;
+    fn small_fleets_keep_invariants_and_converge(simulation in lives(2..4, 500)) {
+        lives_well(&simulation)?;
     }
 }
 
@@ -321,7 +330,7 @@ fn a_life_with_a_system_tries_it_once_and_keeps_it_or_comes_back() {
     }
 }
 
-/// Lives that are the same in every run.
+/// Generates simulations from a fixed seed, so that they are identical in every test run.
 fn fixed_lives(count: usize) -> impl Iterator<Item = Life> {
     let mut runner = TestRunner::deterministic();
     let strategy = lives(1..2, 400);
@@ -342,10 +351,10 @@ fn agents_die_in_every_phase() {
         }
     }
     let found = kinds.map(|kind| phases(&seen, kind));
-    panic!("deaths in {found:?}, not in all {PHASES} phases");
+    panic!("crashes and power cuts hit only {found:?}, not all {PHASES} phases");
 }
 
-/// Wrong agents do not live well, else these lives show nothing.
+/// Mutation test: the simulations prove nothing unless they detect deliberately broken agents.
 #[test]
 fn wrong_agents_are_found_out() {
     let forgets_wishes: Rules = Rules {
@@ -391,14 +400,15 @@ fn wrong_agents_are_found_out() {
     let wrong = [forgets_wishes, takes_restarts_for_reboots, waits_for_ever, gives_back_unseen];
     for (n, rules) in wrong.into_iter().enumerate() {
         let found = fixed_lives(1000).position(|life| live(&life, rules).is_err());
-        println!("wrong agent {n} found out in life {found:?}");
-        assert!(found.is_some(), "wrong agent {n} lives well");
+        println!("mutant {n} was detected in simulation {found:?}");
+        assert!(found.is_some(), "mutant {n} was not detected");
     }
 }
 
 #[test]
 fn a_life_without_trouble_installs_and_reboots() {
-    // That the lives above are lives at all: this one gets somewhere by the same means.
+    // Sanity check for the other tests: the same helpers do drive a fleet through a complete
+    // update.
     let life = Life {
         nodes: 2,
         max: 1,
@@ -416,8 +426,8 @@ fn a_life_without_trouble_installs_and_reboots() {
         seen.extend(world.nodes.iter().map(|node| node.agent.state.phase.word()));
     }
     let boots: Vec<u32> = world.nodes.iter().map(|node| node.machine.boot).collect();
-    assert_eq!(boots, [2, 3], "each rebooted once, the second by way of a boot that installs");
+    assert_eq!(boots, [2, 3], "each node reboots once, and the second needs an extra boot to install the update");
     assert!(world.nodes.iter().all(|node| node.machine.installed == 1));
     world.is_quiet(&setup).unwrap();
-    assert_eq!(seen.len(), 14, "every phase but the short and the bad ones: {seen:?}");
+    assert_eq!(seen.len(), 14, "every phase except the short-lived and the failure phases: {seen:?}");
 }

@@ -1,4 +1,5 @@
-//! One machine as the world has it, whatever its agent believes.
+//! The true state of one simulated machine, which may differ from what its agent believes. The
+//! simulation in `crate::world` executes local effects on it.
 
 use lockkeeper_core::{
     cycle::{effect::Effect, event::Outcome},
@@ -9,104 +10,107 @@ use lockkeeper_core::{
 };
 use support::builders;
 
-/// A plan as it really is.
+/// An update plan, with the consequences of installing it.
 #[derive(Clone, Debug)]
 pub struct Release {
     pub plan: Plan,
-    /// Installing it makes a reboot necessary.
+    /// Installing this release makes a reboot necessary.
     pub reboots: bool,
-    /// The node is not healthy on it.
+    /// A node that runs this release fails its health checks.
     pub bad: bool,
 }
 
-/// The `version`th release, from 1.
+/// Builds the package release with the given version. Versions start at 1.
 pub fn release(version: u32, reboots: bool, bad: bool) -> Release {
     Release { plan: builders::plan(version), reboots, bad }
 }
 
-/// The `version`th release, from 1, as a whole system.
+/// Builds the system image release with the given version. Versions start at 1.
 pub fn image(version: u32, bad: bool) -> Release {
     Release { plan: builders::image(version), reboots: false, bad }
 }
 
-/// Work that holds the executor's lock. It goes on when the agent drops its call or dies.
+/// A download that holds the executor's lock. It continues when the agent drops its call or
+/// crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Download {
-    /// A check refreshes the package lists.
+    /// An update check is refreshing the package lists.
     Lists,
-    /// This release is being staged.
+    /// The release with this version is being staged.
     Release(u32),
 }
 
-/// The machine.
+/// The true state of one machine. Releases are identified by their version numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Machine {
-    /// Which boot this is.
+    /// The number of the current boot.
     pub boot: u32,
-    /// How often userspace has restarted in it.
+    /// The number of soft reboots since the kernel booted.
     pub soft: u32,
     /// `CLOCK_BOOTTIME`, in milliseconds.
     pub mono: u64,
-    /// The release installed in full.
+    /// The version that is completely installed.
     pub installed: u32,
-    /// The newest release that was staged. Staging deletes older stages.
+    /// The newest version that was staged. Staging deletes older staged releases.
     pub staged: u32,
     /// A download that the agent no longer waits for.
     pub download: Option<Download>,
-    /// The apply unit runs, for this release. It does not end with the agent.
+    /// The version that the running apply unit installs. The unit survives a crash of the agent.
     pub unit: Option<u32>,
-    /// The next boot is for installing this release.
+    /// The version that is scheduled for installation during the next boot.
     pub ordered: Option<u32>,
-    /// This boot is for installing: no agent runs in it, and when the unit has ended comes another.
+    /// The current boot only installs an update: no agent runs, and the machine reboots when the
+    /// apply unit ends.
     pub updating: bool,
-    /// What is installed is a system that is not confirmed: another boot leaves it.
+    /// The machine runs an unconfirmed image on trial. Any reboot falls back to the previous image.
     pub trying: bool,
-    /// It is given up, and left with the next boot.
+    /// The current image was rolled back, which takes effect with the next boot.
     pub given_up: bool,
-    /// Another boot has left it.
+    /// A reboot has fallen back from the trial image to the previous image.
     pub fell_back: bool,
-    /// A power cut interrupted the unit; it can go on.
+    /// A power cut interrupted the apply or rollback unit. The transaction can be resumed.
     pub cut_short: bool,
-    /// The unit ended badly, and says so whenever it is asked.
+    /// The apply unit failed, and every later request to apply returns that failure.
     pub unit_failed: bool,
-    /// The unit of the rollback runs. It does not end with the agent either.
+    /// The rollback unit is running. It survives a crash of the agent.
     pub undoing: bool,
-    /// It ended badly, and says so whenever it is asked.
+    /// The rollback unit failed, and every later request to roll back returns that failure.
     pub undo_failed: bool,
-    /// It ended well, and the machine is as it was before the last apply.
+    /// The rollback succeeded, and the machine is as it was before the last installation.
     pub rolled_back: bool,
-    /// The release installed before.
+    /// The version that was installed before the last installation.
     pub previous: u32,
-    /// A bad release was begun here.
+    /// The installation of a bad release was started on this machine.
     pub tried_bad: bool,
-    /// What runs is not what is installed.
+    /// The running software differs from the installed software.
     pub needs_reboot: bool,
-    /// A reboot was accepted: it happens some time, whatever the agent does meanwhile.
+    /// A reboot request was accepted. The reboot happens eventually, regardless of what the agent
+    /// does meanwhile.
     pub reboot_pending: bool,
-    /// The workload was recorded, and is restored by nobody but us.
+    /// The workload was recorded, so after a boot it stays stopped until lockkeeper restores it.
     pub record: bool,
-    /// The workload runs.
     pub up: bool,
-    /// Something is not healthy for now.
+    /// A health check is failing temporarily.
     pub sick: bool,
-    /// An admin has fixed what was wrong with a bad release.
+    /// An admin has fixed the problem that a bad release caused.
     pub fixed: bool,
-    /// We have disturbed the machine, and not seen it healthy since: it is down.
+    /// lockkeeper has disrupted the machine and has not verified it as healthy since.
     pub down: bool,
-    /// "Draining" is published.
+    /// The node is published as draining.
     pub draining: bool,
-    /// Hooks have drained the machine, or have begun to, and nothing has undone that.
+    /// The drain hooks have run, at least in part, and the undrain hooks have not run since.
     pub drained: bool,
-    /// An admin took its slot away: nothing is promised until it has given back what it believes to hold.
+    /// An admin took away the node's lock slot. The lock invariants exempt the node until it
+    /// releases the slot that it believes it holds.
     pub forced: bool,
-    /// An admin asked for a reboot that has not been made.
+    /// An admin requested a reboot that the agent has not performed yet.
     pub asked: bool,
-    /// … and the machine has not booted since, for whatever reason.
+    /// An admin requested a reboot, and the machine has not booted since for any reason.
     pub wish: bool,
 }
 
 impl Machine {
-    /// A machine that runs release 0 well.
+    /// Creates a healthy machine that runs release 0.
     pub fn new() -> Self {
         Self {
             boot: 1,
@@ -143,7 +147,8 @@ impl Machine {
         }
     }
 
-    /// What is not well, by the record and the plan.
+    /// Returns the reasons why the machine fails verification, given the plan that should be
+    /// installed.
     pub fn failing(&self, releases: &[Release], plan: Option<&PlanId>) -> Vec<String> {
         let on_bad = version_installed(releases, self.installed).is_some_and(|r| r.bad);
         let wrong = [
@@ -162,7 +167,7 @@ impl Machine {
         wrong.iter().filter(|(_, wrong)| *wrong).map(|(what, _)| (*what).to_owned()).collect()
     }
 
-    /// Whether a reboot is needed.
+    /// Returns whether the machine needs a reboot.
     pub fn evidence(&self) -> Evidence {
         if self.needs_reboot {
             Evidence::Yes { reasons: vec![format!("release {} wants it", self.installed)] }
@@ -171,7 +176,9 @@ impl Machine {
         }
     }
 
-    /// The agent drops the call for `effect`. Of several downloads, the one that deletes the most is modelled.
+    /// Records that the agent dropped its call for `effect`, whose download keeps running. If
+    /// several downloads are abandoned, only the one that deletes the most staged releases is
+    /// modelled.
     pub fn abandon(&mut self, releases: &[Release], effect: &Effect) {
         let download = match effect {
             Effect::Check => Download::Lists,
@@ -181,7 +188,7 @@ impl Machine {
         self.download = self.download.max(Some(download));
     }
 
-    /// The abandoned download ends. False: there is none.
+    /// Completes the abandoned download. Returns false if there is none.
     pub fn end_download(&mut self) -> bool {
         if let Some(Download::Release(version)) = self.download {
             self.staged = version;
@@ -189,17 +196,17 @@ impl Machine {
         self.download.take().is_some()
     }
 
-    /// Whether a later download has deleted the stage of `plan`.
+    /// Returns whether a later download has deleted the staged files of `plan`.
     pub fn has_deleted(&self, releases: &[Release], plan: Option<&PlanId>) -> bool {
         self.staged > 0 && plan.is_some_and(|plan| version(releases, plan) < self.staged)
     }
 
-    /// A unit runs.
+    /// Returns whether the apply unit or the rollback unit is running.
     pub fn busy(&self) -> bool {
         self.unit.is_some() || self.undoing
     }
 
-    /// The next boot, after a reboot or a power cut.
+    /// Starts the next boot, after a reboot or a power cut.
     pub fn boots(&mut self, releases: &[Release]) {
         (self.boot, self.soft) = (self.boot + 1, 0);
         self.mono = 10_000;
@@ -228,7 +235,8 @@ impl Machine {
         }
     }
 
-    /// Userspace starts again; the kernel, its clock, and what only a kernel ends stay.
+    /// Restarts userspace. The kernel, its clock and all state that only a full reboot resets are
+    /// kept.
     pub fn boots_softly(&mut self, helped: bool) {
         self.soft += 1;
         self.download = None;
@@ -237,12 +245,11 @@ impl Machine {
         self.up = !self.record;
     }
 
-    /// Its id.
     pub fn boot_id(&self) -> BootId {
         reboot_kind::boot(&builders::boot(self.boot).0, self.soft.into())
     }
 
-    /// The unit that runs ends. True: the machine boots again after it.
+    /// Ends the running apply or rollback unit. Returns true if the machine reboots afterwards.
     pub fn unit_ends(&mut self, releases: &[Release], well: bool) -> bool {
         self.end_unit(releases, well);
         std::mem::take(&mut self.updating)
@@ -272,7 +279,7 @@ impl Machine {
         (self.cut_short, self.unit_failed, self.rolled_back) = (false, false, true);
     }
 
-    /// An admin repairs the machine by hand.
+    /// Simulates an admin who repairs the machine manually.
     pub fn fix(&mut self, releases: &[Release], plan: Option<&PlanId>) {
         if let Some(id) = plan {
             self.installed = self.installed.max(version(releases, id));
@@ -286,7 +293,8 @@ impl Machine {
         self.fixed = true;
     }
 
-    /// Carries out what concerns this machine alone, as it should be. `None`: not yet, or not ours.
+    /// Executes an effect that involves only this machine, without faults. Returns `None` if the
+    /// effect has not finished yet or is not a local one.
     pub fn carry_out(&mut self, releases: &[Release], effect: &Effect) -> Option<Outcome> {
         match effect {
             Effect::Stage(plan) => {
@@ -371,7 +379,7 @@ impl Machine {
         self.down = true;
     }
 
-    /// What a boot was to install is finished; it is not begun.
+    /// Completes an installation that began during a boot. Never starts a new installation.
     fn finish(&mut self, releases: &[Release], version: u32) -> Option<Outcome> {
         let begun = self.installed >= version || self.unit_failed || self.cut_short;
         if begun || self.busy() {
@@ -380,7 +388,7 @@ impl Machine {
         Some(Outcome::ApplyRefused("it was never ordered".to_owned()))
     }
 
-    /// What has come of a system that was to be tried.
+    /// Returns the result of booting into the trial image with this version.
     fn what_came_of(&self, version: u32) -> Outcome {
         if self.installed >= version {
             Outcome::Applied
@@ -391,7 +399,7 @@ impl Machine {
         }
     }
 
-    /// The next boot leaves a system.
+    /// Rolls back an image, so that the next boot starts the previous one.
     fn give_up(&mut self, version: u32) -> Outcome {
         if self.installed >= version && !self.given_up {
             (self.given_up, self.trying, self.needs_reboot) = (true, true, true);
@@ -413,7 +421,7 @@ impl Machine {
     }
 }
 
-/// The release that a plan is.
+/// Returns the version of the release that has this plan id.
 pub fn version(releases: &[Release], id: &PlanId) -> u32 {
     let at = releases.iter().position(|release| release.plan.id == *id).unwrap();
     u32::try_from(at + 1).unwrap()
@@ -423,7 +431,7 @@ fn is_image(releases: &[Release], version: u32) -> bool {
     version_installed(releases, version).is_some_and(|release| release.plan.image.is_some())
 }
 
-/// The release with this number; none for 0.
+/// Returns the release with this version, or `None` for version 0.
 pub fn version_installed(releases: &[Release], version: u32) -> Option<&Release> {
     releases.get(usize::try_from(version).unwrap().checked_sub(1)?)
 }

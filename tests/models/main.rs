@@ -1,9 +1,10 @@
-//! Searches and property tests. They only compute, so `scripts/test-compiler` optimizes this program.
+//! Model checking and property tests. They are CPU-bound, so `scripts/test-compiler` builds this
+//! test binary with optimizations.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(
     clippy::unnecessary_wraps,
     clippy::struct_excessive_bools,
-    reason = "builders and switches"
+    reason = "test builders wrap their results, and the models consist of flags"
 )]
 
 mod channel_rollout;
@@ -12,7 +13,7 @@ mod core_properties;
 mod lock_model;
 mod windows;
 
-// Helpers that several of them share.
+// Helpers shared by `core_model` and `core_properties`.
 mod chances;
 mod machine;
 mod normal;

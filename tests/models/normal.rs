@@ -1,5 +1,6 @@
-//! Maps times, numbers and sentences to a few, so that worlds that differ in nothing that decides are
-//! the same world: every deadline is either past or one [`DEADLINE`] away, effects have two numbers.
+//! Normalizes times, counters and message texts, so that worlds that behave identically compare
+//! equal and the search space is finite. Every deadline is either past or one [`DEADLINE`] away,
+//! and awaited effects have one of two ids.
 
 use std::rc::Rc;
 
@@ -16,20 +17,20 @@ use support::builders::{self, NIGHT, is_supply};
 
 use crate::{machine::Machine, world::Node};
 
-/// When whatever waits for a time is due, in milliseconds from now.
+/// The time until every pending timer expires, in milliseconds.
 pub const DEADLINE: u64 = 1_000;
-/// Later than any timeout.
+/// A delay that exceeds every timeout, in milliseconds.
 pub const LATE: u64 = 10_000_000;
 
-/// More failures of one effect than this decide nothing new.
+/// Retry counts are capped at this value, because further failures of an effect change no decision.
 const ENOUGH_TRIES: u32 = 5;
 const PHASE_EFFECT: EffectId = EffectId(1);
 const SUPPLY_EFFECT: EffectId = EffectId(2);
-/// An effect that nobody waits for any more.
+/// The id of an effect whose outcome the agent no longer waits for.
 const STALE_EFFECT: EffectId = EffectId(3);
 const NEXT_EFFECT: u64 = 4;
 
-/// The one halt.
+/// Returns the fixed halt that stands for every halt in a normalized world.
 pub fn halt() -> Halt {
     let (reason, by) = ("failed".to_owned(), "somebody".to_owned());
     Halt { reason, by, since: builders::wall(NIGHT), release: None, expires: None }
@@ -39,7 +40,7 @@ fn start() -> Now {
     builders::now(NIGHT, 0)
 }
 
-/// A node after a step at `now` to `next`.
+/// Normalizes a node's in-flight effects and its new state `next`, after a step at `now`.
 pub fn node(node: &mut Node, next: &mut State, supply: bool, now: Mono) {
     let phase_id = match next.task {
         Task::Running { id, .. } => Some(id),
@@ -73,9 +74,9 @@ fn due(at: Mono, now: Mono) -> Mono {
     if at > now { Mono(DEADLINE) } else { Mono(0) }
 }
 
-/// A state after a step at `now`.
+/// Normalizes an agent's state after a step at `now`.
 pub fn state(state: &mut State, machine: &Machine, supply: bool, now: Mono) {
-    assert_eq!(machine.boot, 1, "boots are mapped at once");
+    assert_eq!(machine.boot, 1, "boot numbers are normalized immediately after each boot");
     state.entered = start();
     state.next_effect = NEXT_EFFECT;
     state.last = None;
@@ -133,7 +134,7 @@ fn phase(phase: &mut Phase) {
         undone.reason.clear();
     }
     match phase {
-        // These decide only with the times that are mapped to nothing here.
+        // These fields affect decisions only in combination with times, which are normalized away.
         Phase::Verifying { healthy_since, failing, .. } => {
             *healthy_since = None;
             failing.clear();
@@ -183,7 +184,8 @@ fn job(phase: &mut Phase) -> Option<&mut Job> {
     }
 }
 
-/// A node after a boot: this one is boot 1 again, and all earlier ones are boot 0.
+/// Renumbers a node's boots after it has booted: the current boot becomes boot 1, and all earlier
+/// ones become boot 0.
 pub fn boot(node: &mut Node) {
     let old = |boot: &mut BootId| *boot = builders::boot(0);
     node.machine.boot = 1;
@@ -195,7 +197,8 @@ pub fn boot(node: &mut Node) {
     }
 }
 
-/// What a dead agent's state says of its effects matters no more: each is ordered again.
+/// Forgets which effects a crashed agent was running, because it issues them again when it
+/// restarts.
 pub fn dead(state: &mut State) {
     state.task = Task::Due;
     state.supply.task = SupplyTask::Idle;

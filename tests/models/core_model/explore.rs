@@ -1,4 +1,4 @@
-//! Breadth-first search of all worlds that can come of one.
+//! Breadth-first search of all worlds that are reachable from an initial world.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -8,27 +8,27 @@ use crate::{
     world::{Action, Setup, Violation, World},
 };
 
-/// What a search has found.
 pub struct Found {
     pub states: usize,
     pub steps: usize,
-    /// A broken promise, and the shortest way to it.
+    /// The first invariant violation, and the shortest sequence of actions that leads to it.
     pub violation: Option<(Violation, Vec<String>)>,
 }
 
 struct Search<'a> {
     setup: &'a Setup,
-    /// From every one in so many states, the end is looked for.
+    /// Convergence is checked from about one in this many states.
     sample: u64,
     root: World,
-    /// How each world was first reached.
+    /// Maps each visited world's fingerprint to the predecessor and the action that first reached
+    /// it.
     seen: HashMap<u64, Option<(u64, Action)>>,
     good: fair::Good,
     steps: usize,
 }
 
-/// Searches everything that can come of `root`, until a promise is broken. From every one in `sample`
-/// states, the fleet must find its end.
+/// Explores every world reachable from `root`, and stops at the first violation. Checks convergence
+/// from about one in `liveness_interval` states.
 pub fn explore(setup: &Setup, root: World, luck: Luck, sample: u64) -> Found {
     let mut search = Search {
         setup,
@@ -88,7 +88,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// The actions that lead to a world, with the phases after each.
+    /// Returns the actions that lead to the world with fingerprint `to`, each with the nodes'
+    /// resulting phases.
     fn way(&self, to: u64) -> Vec<String> {
         let mut actions = Vec::new();
         let mut at = to;

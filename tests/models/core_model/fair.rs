@@ -1,17 +1,17 @@
-//! What becomes of a fleet when nothing goes wrong any more.
+//! The liveness check: once faults stop, a fleet must finish its work and release all slots.
 
 use std::collections::HashSet;
 
 use crate::world::{Action, Outcomes, Setup, Violation, World};
 
-/// Rounds within which every fleet must find its end.
+/// The number of fault-free rounds within which every fleet must converge.
 const ROUNDS: usize = 400;
 
-/// States from which the end is known to be found.
+/// Fingerprints of the worlds that are already known to converge.
 pub type Good = HashSet<u64>;
 
-/// Lets everything that is not bad luck happen, round after round, until nothing changes any more;
-/// then lets an admin fix and resume. In the end all is quiet and every slot is free.
+/// Runs fault-free rounds until the world stops changing, then lets an admin fix failed nodes and
+/// resume the group. Fails unless all nodes end up idle with every slot free.
 pub fn ends_well(mut world: World, setup: &Setup, good: &mut Good) -> Outcomes<()> {
     world.budget = 0;
     let mut trail = Vec::new();
@@ -36,16 +36,17 @@ pub fn ends_well(mut world: World, setup: &Setup, good: &mut Good) -> Outcomes<(
             }
         }
     }
-    Err(Violation(format!("no end after {ROUNDS} rounds: {}", world.phases())))
+    Err(Violation(format!("no convergence after {ROUNDS} rounds: {}", world.phases())))
 }
 
-/// Everything that can happen by itself, once; `late`: answers come after every deadline.
+/// Performs each fault-free action once. If `late` is set, effect outcomes arrive after every
+/// timeout has expired.
 fn round(world: &mut World, setup: &Setup, late: bool) -> Outcomes<()> {
     world.act(setup, Action::Window(true))?;
     world.act(setup, Action::Policy(0))?;
     for n in 0..world.nodes.len() {
         if !world.holds(n) {
-            // What an admin locked by hand, an admin unlocks.
+            // An admin who locked the node manually eventually unlocks it.
             world.act(setup, Action::Unlock(n))?;
         }
         world.act(setup, Action::Start(n))?;
@@ -65,7 +66,8 @@ fn round(world: &mut World, setup: &Setup, late: bool) -> Outcomes<()> {
     Ok(())
 }
 
-/// What an admin does about a fleet that has come to rest. False: nothing.
+/// Lets an admin fix or resume a fleet that makes no more progress. Returns false if that changed
+/// nothing.
 fn admin(world: &mut World, setup: &Setup) -> Outcomes<bool> {
     let before = world.fingerprint();
     world.admin_helps(setup)?;

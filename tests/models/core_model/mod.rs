@@ -1,15 +1,16 @@
-//! Exhaustive search of small fleets: every order of events, with a budget of bad luck.
+//! Model checking of the update cycle for small fleets: explores every order of events, with a
+//! limited number of faults.
 //!
-//! The world is the honest one of `crate::world`, with times mapped to "due" and "not yet". Each
-//! state found is checked for the promises about one node and about all, and from each the fleet must
-//! find an end when nothing goes wrong any more.
+//! The search uses `crate::world`, with times reduced to "due" and "not yet due". It checks the
+//! per-node and fleet-wide invariants in every state, and that the fleet converges once faults
+//! stop.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::print_stdout,
     clippy::unnecessary_wraps,
     clippy::struct_excessive_bools,
-    reason = "builders, reports and switches of the tests"
+    reason = "tests panic and print reports, builders wrap their results, and the models consist of flags"
 )]
 
 mod explore;

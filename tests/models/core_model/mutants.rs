@@ -1,5 +1,5 @@
-//! Wrong agents and wrong stores, each of which the search must find out: a search that finds nothing
-//! says nothing.
+//! Mutation tests: deliberately broken agents and lock stores that the search must detect. They
+//! show that a search without violations is meaningful.
 
 use lockkeeper_core::{
     cycle::{
@@ -24,10 +24,11 @@ use crate::{
     world::Rules,
 };
 
-/// What the search says of wrong rules.
+/// Searches `scope` with a mutant implementation, and returns the message of the violation that the
+/// search must find.
 fn found_out(rules: Rules, scope: &Scope) -> String {
     let found = search(scope, rules);
-    let (broken, way) = found.violation.expect("found out");
+    let (broken, way) = found.violation.expect("the search must detect the mutant");
     println!("found after {} states, {} actions: {}", found.states, way.len(), broken.0);
     broken.0
 }
@@ -56,7 +57,7 @@ fn resuming(resume: fn(State, &BootId, &Policy, Now) -> Step) -> Rules {
     Rules { resume, ..Rules::real() }
 }
 
-/// The step leads to `phase` and orders `effect` instead.
+/// Rewrites a step so that it enters `phase` and issues only `effect`.
 fn instead(mut wrong: Step, phase: Phase, effect: Effect) -> Step {
     let id = EffectId(wrong.state.next_effect);
     wrong.state.phase = phase;
@@ -193,7 +194,7 @@ fn a_slot_given_back_after_a_roll_back_before_the_group_is_halted_is_found() {
         }
         step(&state, policy, now, event)
     });
-    // The halt is lost; then the second node tries the bad release, too.
+    // The request to halt the group is lost, so the second node also installs the bad release.
     let luck = Luck { lost_answers: true, ..Luck::default() };
     let scope = Scope { nodes: 2, releases: releases(false, true), luck, ..Scope::default() };
     let found = found_out(wrong, &Scope { budget: 1, ..scope });
@@ -218,7 +219,7 @@ fn a_store_that_admits_to_a_halted_group_is_found() {
         Ok(Slots { halt: slots.halt.clone(), ..admitted })
     }
     let wrong = Rules { admit: deaf, ..Rules::real() };
-    // The first node gives its slot back once it is fixed; only the halt stops the second.
+    // The first node releases its slot once it is fixed, so only the halt stops the second node.
     let scope = Scope { nodes: 2, releases: releases(false, true), ..Scope::default() };
     let found = found_out(wrong, &scope);
     assert!(found.contains("bad release"), "{found}");
@@ -227,7 +228,8 @@ fn a_store_that_admits_to_a_halted_group_is_found() {
 #[test]
 fn a_slot_forgotten_on_leaving_the_queue_is_found() {
     let wrong = Rules { held: |_| false, ..Rules::real() };
-    // The node must not want it any more, else it finds it again.
+    // The reboot request must be cancelled. Otherwise the node queues again and finds its leaked
+    // slot.
     let luck = Luck { asks: true, ..Luck::default() };
     let found = found_out(wrong, &Scope { luck, budget: 1, start: asked(), ..Scope::default() });
     assert!(found.ends_with("is left"), "{found}");
@@ -254,7 +256,7 @@ fn a_slot_that_a_restart_believes_to_have_been_given_back_is_found() {
         }
         resume(state, boot, policy, now)
     });
-    // It is still published as draining, and the store still has it as a holder.
+    // The node is still published as draining, and the lock store still lists it as a holder.
     assert_eq!(found_out(wrong, &crashes()), "web-0 is stuck: steady");
 }
 
@@ -323,7 +325,7 @@ fn a_check_awaited_beyond_the_grant_is_found() {
     assert!(found.contains("supply rests while holding"), "{found}");
 }
 
-/// The preflight only looks for blockers, and leaves downloads running.
+/// A mutant `step` whose preflight only probes for blockers and leaves downloads running.
 fn without_cancelling(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut wrong = step(state, policy, now, event);
     for (_, effect) in &mut wrong.effects {

@@ -1,4 +1,4 @@
-//! The fleets that are searched.
+//! The fleet configurations that the model checker searches, with one test for each.
 
 use std::time::Duration;
 
@@ -18,26 +18,26 @@ use crate::{
     world::{Rules, Setup, World, name},
 };
 
-/// A fleet to search.
+/// The bounds of one search: the fleet, its releases, and the faults that may be injected.
 pub struct Scope {
     pub nodes: usize,
     pub max: u32,
     pub releases: Vec<Release>,
-    /// What each node wants at first.
+    /// The state in which every node's agent starts.
     pub start: State,
     pub luck: Luck,
     pub budget: u8,
     pub supply: bool,
-    /// A failed release is undone.
+    /// Nodes roll back a release that failed.
     pub roll_back: bool,
-    /// Releases are installed in a boot made for that.
+    /// Nodes install releases during a dedicated boot.
     pub at_boot: bool,
-    /// The end is looked for from every one in so many states.
+    /// Convergence is checked from about one in this many states.
     pub sample: u64,
 }
 
 impl Default for Scope {
-    /// One node, which has a good release staged that needs a reboot.
+    /// Returns a scope with one node that has staged a good release, which needs a reboot.
     fn default() -> Self {
         let releases = vec![release(1, true, false)];
         Self {
@@ -55,20 +55,20 @@ impl Default for Scope {
     }
 }
 
-/// A node that has the first release staged.
+/// Returns the state of an agent that has staged the first release.
 pub fn has_staged(releases: &[Release]) -> State {
     let mut state = staged(now(NIGHT, 0));
     state.staged.as_mut().unwrap().plan = releases[0].plan.clone();
     state
 }
 
-/// One node with a release staged, which finds a newer one.
+/// Returns a scope with one node that has staged a release and then finds a newer one.
 pub fn newer_release() -> Scope {
     let releases = vec![release(1, false, false), release(2, false, false)];
     Scope { start: has_staged(&releases), releases, supply: true, ..Scope::default() }
 }
 
-/// A node that an admin has asked for a reboot.
+/// Returns the state of an agent with a pending reboot request from an admin.
 pub fn asked() -> State {
     let at = now(NIGHT, 0);
     let mut state = quiet(at);
@@ -76,7 +76,7 @@ pub fn asked() -> State {
     state
 }
 
-/// One node that runs the first release, and whose admin has requested its rollback.
+/// Returns a scope with one node that runs the first release and has a pending rollback request.
 fn requested_rollback() -> Scope {
     let scope = Scope::default();
     let rollback = Some(rollback_request(scope.releases[0].plan.id.clone(), false));
@@ -91,7 +91,6 @@ fn policies(n: usize, scope: &Scope) -> [Policy; 3] {
     [nightly, off, always]
 }
 
-/// Searches a scope.
 pub fn search(scope: &Scope, rules: Rules) -> Found {
     let setup = Setup {
         rules,
@@ -105,8 +104,8 @@ pub fn search(scope: &Scope, rules: Rules) -> Found {
     explore(&setup, World::new(&setup, states, scope.max, scope.budget), scope.luck, scope.sample)
 }
 
-/// Each further mishap multiplies the states. `MODEL_DEEPER` adds one; `MODEL_QUICK` takes one off where
-/// there are several.
+/// Adjusts a test's fault budget, since each extra fault multiplies the number of states.
+/// `MODEL_DEEPER` adds one fault, and `MODEL_QUICK` removes one if the budget is above one.
 fn budget(usual: u8) -> u8 {
     let is_set = |name| std::env::var_os(name).is_some();
     usual + u8::from(is_set("MODEL_DEEPER")) - u8::from(is_set("MODEL_QUICK") && usual > 1)
@@ -157,14 +156,14 @@ fn one_node_that_updates_at_boot_and_is_asked_for_a_reboot_makes_it_once() {
     let mut start = asked();
     start.staged = has_staged(&without_reboot()).staged;
     let scope = Scope { start, releases: without_reboot(), at_boot: true, ..Scope::default() };
-    holds("one node, asked, at boot", Scope { luck, budget: 2, ..scope });
+    holds("one node, reboot requested, at boot", Scope { luck, budget: 2, ..scope });
 }
 
 #[test]
 fn one_node_that_tries_a_system_survives_any_three_mishaps() {
     let releases = vec![image(1, false)];
     let scope = Scope { start: has_staged(&releases), releases, ..Scope::default() };
-    holds("one node, a system", Scope { luck: mishaps(), budget: 3, ..scope });
+    holds("one node, image", Scope { luck: mishaps(), budget: 3, ..scope });
 }
 
 #[test]
@@ -173,7 +172,7 @@ fn one_node_leaves_a_bad_system_and_halts_whatever_is_configured() {
         let releases = vec![image(1, true)];
         let start = has_staged(&releases);
         let scope = Scope { releases, start, roll_back, ..Scope::default() };
-        holds("one node, a bad system", Scope { luck: mishaps(), budget: 2, ..scope });
+        holds("one node, bad image", Scope { luck: mishaps(), budget: 2, ..scope });
     }
 }
 
@@ -181,7 +180,7 @@ fn one_node_leaves_a_bad_system_and_halts_whatever_is_configured() {
 fn two_nodes_stop_a_bad_system_at_the_first() {
     let releases = vec![image(1, true)];
     let scope = Scope { start: has_staged(&releases), releases, nodes: 2, ..Scope::default() };
-    holds("two nodes, a bad system", Scope { luck: mishaps(), budget: 1, sample: 8, ..scope });
+    holds("two nodes, bad image", Scope { luck: mishaps(), budget: 1, sample: 8, ..scope });
 }
 
 #[test]
@@ -193,7 +192,7 @@ fn one_node_survives_mishaps_and_admins() {
 fn one_node_that_is_asked_for_a_reboot_makes_it_once() {
     let luck = Luck { force: false, ..Luck::all() };
     let scope = Scope { start: asked(), releases: without_reboot(), ..Scope::default() };
-    holds("one node, asked", Scope { luck, budget: 3, ..scope });
+    holds("one node, reboot requested", Scope { luck, budget: 3, ..scope });
 }
 
 #[test]
@@ -211,13 +210,13 @@ fn one_node_is_never_drained_for_a_download() {
 #[test]
 fn one_node_with_a_bad_release_keeps_its_slot_and_halts() {
     let scope = Scope { releases: bad(), roll_back: false, ..Scope::default() };
-    holds("one node, bad, stays", Scope { luck: mishaps(), budget: 3, ..scope });
+    holds("one node, bad release, no rollback", Scope { luck: mishaps(), budget: 3, ..scope });
 }
 
 #[test]
 fn one_node_with_a_bad_release_goes_back_and_halts() {
     let scope = Scope { releases: bad(), ..Scope::default() };
-    holds("one node, bad", Scope { luck: mishaps(), budget: 3, ..scope });
+    holds("one node, bad release", Scope { luck: mishaps(), budget: 3, ..scope });
 }
 
 #[test]
@@ -275,7 +274,7 @@ fn two_nodes_stop_a_bad_release_at_the_first() {
         sample: 8,
         ..Scope::default()
     };
-    holds("two nodes, bad", scope);
+    holds("two nodes, bad release", scope);
 }
 
 #[test]
@@ -304,5 +303,5 @@ fn three_nodes_stop_a_bad_release_at_the_first() {
         sample: 8,
         ..Scope::default()
     };
-    holds("three nodes, bad", scope);
+    holds("three nodes, bad release", scope);
 }

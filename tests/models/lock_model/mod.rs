@@ -1,7 +1,9 @@
-//! Every way the lock's protocol can go, for one to three nodes in one or two groups: the decisions are
-//! the real ones (`core::turn`), etcd is a model of it, and replies are lost, writes arrive late, agents
-//! die, leases end, admins interfere. The promises about admissions are those that the real histories
-//! are checked with (`support/trace/rules.rs`). `MODEL_DEEPER=1` allows one mishap more in each scope.
+//! Model checking of the lock protocol for one to three nodes in one or two groups. The production
+//! decisions (`core::lock::turn`) run against a model of etcd in which responses are lost, writes
+//! arrive late, agents crash, leases expire and admins intervene.
+//!
+//! Admissions are checked with the same rules as histories of a real etcd
+//! (`support/trace/rules.rs`). `MODEL_DEEPER=1` allows one more fault in each search.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -17,14 +19,14 @@ use std::hash::{Hash as _, Hasher as _};
 use store::{Cast, Mutant};
 use world::{Action, World};
 
-/// Node ids and groups of the processes, number of groups.
+/// The node id and the groups of each agent process, and the total number of groups.
 type Scope = (Vec<(u8, Vec<usize>)>, usize);
 
 fn two_in_one() -> Scope {
     (vec![(0, vec![0]), (1, vec![0])], 1)
 }
 
-/// The two groups of the first are each shared with another.
+/// The first node is in both groups, and shares each group with one other node.
 fn three_in_two() -> Scope {
     (vec![(0, vec![0, 1]), (1, vec![1]), (2, vec![0])], 2)
 }
@@ -33,12 +35,11 @@ fn two_across_two() -> Scope {
     (vec![(0, vec![0, 1]), (1, vec![0, 1])], 2)
 }
 
-/// A machine and its clone.
+/// A machine and its clone, which have the same node id.
 fn a_clone() -> Scope {
     (vec![(0, vec![0]), (0, vec![0])], 1)
 }
 
-/// What a search found.
 struct Found {
     states: usize,
     broken: Option<(String, Vec<Action>)>,
@@ -48,7 +49,7 @@ struct Search<'a> {
     cast: &'a Cast,
     root: World,
     seen: HashMap<u64, Option<(u64, Action)>>,
-    /// From here everybody gets to an end.
+    /// Fingerprints of the worlds from which every process is known to finish.
     good: HashSet<u64>,
 }
 
@@ -64,9 +65,9 @@ fn after(cast: &Cast, world: &World, action: Action) -> Result<World, String> {
     Ok(next.canonical())
 }
 
-/// Searches everything that can come of a scope with so many mishaps.
+/// Explores every world that is reachable in a topology with at most `max_faults` faults.
 fn search((procs, groups): Scope, mishaps: u8, mutant: Mutant) -> Found {
-    // With three nodes that is too much to search.
+    // With three nodes, reordered watch events make the state space too large.
     let hears_by_half = procs.len() < 3;
     let cast = Cast { procs, hears_by_half, mutant };
     let deeper = u8::from(std::env::var_os("MODEL_DEEPER").is_some());
@@ -89,7 +90,7 @@ impl Search<'_> {
         queue: &mut VecDeque<World>,
     ) -> Result<(), (String, Vec<Action>)> {
         let from = fingerprint(world);
-        // What is on its way may arrive, or be lost for good.
+        // Delayed writes may still arrive or may be lost, so the world must converge in both cases.
         let lost = World { flying: Vec::new(), ..world.clone() }.canonical();
         for world in [world, &lost] {
             self.ends_well(world).map_err(|why| (why, self.way(from, None)))?;
@@ -105,7 +106,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Without further mishaps everybody gets what it wants. Every wait ends by something it waits for.
+    /// Checks that every process finishes if no further fault happens. A waiter wakes up only for
+    /// the events that it watches.
     fn ends_well(&mut self, world: &World) -> Result<(), String> {
         let mut world = World { mishaps: 0, ..world.clone() };
         let mut way = Vec::new();
@@ -115,13 +117,13 @@ impl Search<'_> {
                 break;
             }
             if way.contains(&here) {
-                return Err("it goes round in circles".to_owned());
+                return Err("livelock: the processes repeat the same states forever".to_owned());
             }
             way.push(here);
             match world.fair(self.cast) {
                 Some(action) => world = after(self.cast, &world, action)?,
                 None if world.at_rest() => break,
-                None => return Err(format!("nothing happens any more: {:?}", world.procs)),
+                None => return Err(format!("deadlock: no process can make progress: {:?}", world.procs)),
             }
         }
         self.good.extend(way);
@@ -145,7 +147,7 @@ fn holds(scope: Scope, mishaps: u8) {
     if let Some((why, way)) = found.broken {
         panic!("{why}, after\n{way:#?}");
     }
-    assert!(found.states > 100, "a search of {} states shows nothing", found.states);
+    assert!(found.states > 100, "the search visited only {} states, too few to be meaningful", found.states);
 }
 
 #[test]
@@ -183,7 +185,7 @@ fn every_deliberate_mistake_is_found() {
         (Mutant::ReleasesAnybody, a_clone(), 2),
     ] {
         let found = search(scope, mishaps, mutant);
-        let (why, way) = found.broken.unwrap_or_else(|| panic!("{mutant:?} is not found"));
+        let (why, way) = found.broken.unwrap_or_else(|| panic!("mutant {mutant:?} was not detected"));
         let way: Vec<_> = way.iter().map(|action| format!("{action:?}")).collect();
         println!("{mutant:?}: {why}, after\n  {}", way.join("\n  "));
     }

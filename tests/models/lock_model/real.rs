@@ -1,4 +1,5 @@
-//! The model's values as the program's own: what the real decisions and the real promises work on.
+//! Converts the model's values into the types that the production lock code and the trace checker
+//! use.
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
@@ -12,12 +13,12 @@ use support::{
 
 use super::store::{Cast, Group, Proc, Store, Ticket};
 
-/// The ticket under the node id of a process.
+/// Returns the group's ticket that is stored under the node id of process `p`.
 pub fn ticket_of<'a>(cast: &Cast, group: &'a Group, p: Proc) -> Option<&'a Ticket> {
     group.tickets.iter().find(|ticket| cast.node(ticket.proc) == cast.node(p))
 }
 
-/// The claim of a process: its number is its installation's nonce.
+/// Returns the claim of a process. The process number serves as the installation's nonce.
 pub fn claim(cast: &Cast, p: Proc) -> Holder {
     Holder {
         name: p.to_string(),
@@ -49,7 +50,7 @@ pub fn group_look(cast: &Cast, group: &Group, p: Proc) -> GroupLook {
     }
 }
 
-/// The semaphore as it is stored.
+/// Returns the group's semaphore as it would be stored in etcd.
 fn slots(cast: &Cast, group: &Group) -> Slots {
     let halt = group.halted.then(|| Halt {
         reason: String::new(),
@@ -62,7 +63,7 @@ fn slots(cast: &Cast, group: &Group) -> Slots {
     Slots { max: group.max, holders, halt, ..Slots::default() }
 }
 
-/// All groups, as a trace has them.
+/// Returns all groups in the form that the trace checker uses.
 pub fn fleet(cast: &Cast, store: &Store) -> Fleet {
     let seat = |t: &Ticket| {
         let seat = Seat { create: t.create, lease: i64::from(t.lease) };

@@ -1,4 +1,5 @@
-//! Two worlds that differ only in the numbers of revisions and leases are one.
+//! Renumbers etcd revisions and lease ids, so that worlds that differ only in these numbers compare
+//! equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,8 @@ use super::{
 };
 
 impl World {
-    /// The same world with revisions and leases renumbered, in order.
+    /// Returns this world with its revisions and lease ids renumbered consecutively, keeping their
+    /// order.
     #[must_use]
     pub fn canonical(mut self) -> Self {
         let (mut revisions, mut leases) = (BTreeSet::new(), BTreeSet::new());
@@ -33,7 +35,7 @@ impl World {
         self
     }
 
-    /// Visits every revision and every lease.
+    /// Calls the visitors on every revision and every lease id in the world.
     fn numbers(&mut self, revision: &mut dyn FnMut(&mut i64), lease: &mut dyn FnMut(&mut u8)) {
         let mut group = |group: &mut Group| {
             revision(&mut group.revision);

@@ -1,11 +1,12 @@
-//! etcd as the lock sees it: values with revisions, tickets under leases, transactions with guards.
+//! A model of the parts of etcd that the lock uses: values with revisions, queue tickets attached
+//! to leases, and guarded transactions.
 
 use std::collections::BTreeSet;
 
-/// A process of an agent: an index. Two may share a node id.
+/// The index of an agent process. Two processes may share a node id.
 pub type Proc = u8;
 
-/// A ticket.
+/// A process's entry in the queue of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     pub proc: Proc,
@@ -14,32 +15,32 @@ pub struct Ticket {
     pub lease: u8,
 }
 
-/// One group.
-#[allow(clippy::struct_excessive_bools, reason = "as many keys in etcd")]
+/// The etcd keys of one lock group.
+#[allow(clippy::struct_excessive_bools, reason = "the flags mirror independent values in etcd")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Group {
     pub holders: Vec<Proc>,
     pub max: u32,
     pub halted: bool,
-    /// The halt ends with its time …
+    /// The group's halt has a time limit.
     pub timed: bool,
-    /// … which is not over: its key is there.
+    /// The timed halt has not expired: its key still exists.
     pub halt_lasts: bool,
     pub revision: i64,
     pub settling: bool,
     pub tickets: Vec<Ticket>,
 }
 
-/// All of it.
+/// The complete contents of the modelled etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Store {
     pub groups: Vec<Group>,
     pub revision: i64,
-    /// Leases that have not ended.
+    /// The ids of the leases that have not expired or been revoked.
     pub leases: BTreeSet<u8>,
 }
 
-/// A transaction, with what it was built on. Groups are indices.
+/// An etcd transaction, with the revisions that its guards expect. Groups are identified by index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Write {
     Join {
@@ -59,7 +60,7 @@ pub enum Write {
         proc: Proc,
         changed: Vec<(usize, i64)>,
     },
-    /// `settle`: the groups settle after it.
+    /// If `settle` is set, the release starts the groups' settle time.
     Release {
         proc: Proc,
         seen: Vec<(usize, i64)>,
@@ -67,59 +68,57 @@ pub enum Write {
     },
 }
 
-/// What an admission to a group is built on.
+/// The values that a waiter read from one group, which guard its transaction to acquire a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
     pub group: usize,
-    /// Revision of the slots.
     pub slots: i64,
-    /// Revision of our ticket.
+    /// The revision at which the waiter's own ticket was created.
     pub create: i64,
-    /// The slots have a halt, which seems to be over.
+    /// The semaphore contained a halt, which the waiter considered expired.
     pub halted: bool,
 }
 
-/// What came of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Landed {
     Done,
-    /// A guard did not hold.
     Refused,
     LeaseGone,
 }
 
-/// Deliberate mistakes. The model must find each of them.
+/// Deliberate bugs in the protocol. The search must detect each of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mutant {
     #[default]
     None,
-    /// Entering does not look whether the tickets are still there.
+    /// Acquiring a slot does not check that the waiter's tickets still exist.
     NoTicketGuard,
-    /// Entering does not look whether the slots are as they were.
+    /// Acquiring a slot does not check that the semaphore is unchanged.
     NoSlotsGuard,
-    /// Entering does not look whether the group settles.
+    /// The transaction that acquires a slot does not check for the group's settle time.
     NoSettleGuard,
-    /// Entering does not look whether a halt that seemed to be over is.
+    /// Acquiring a slot does not check that a halt that seemed expired really has expired.
     NoHaltGuard,
-    /// A release without an answer is taken for done.
+    /// A release is assumed to have succeeded even if no response arrived.
     NoReadBack,
-    /// The settle time is not looked at at all.
+    /// Neither the waiter nor its transaction checks for the settle time.
     IgnoresSettle,
-    /// A slot is taken as soon as one group has one.
+    /// Slots are acquired one group at a time instead of atomically.
     GroupByGroup,
-    /// Whoever waits tries, not only the head.
+    /// Every waiter tries to acquire a slot, not only the head of the queue.
     AnybodyTries,
-    /// What is held in part is kept while waiting.
+    /// A waiter keeps its slots in some groups while it waits for the others.
     KeepsAPart,
-    /// Releasing takes the node's entry, whoever made it.
+    /// A release removes the node id's holder entry, even if another installation created it.
     ReleasesAnybody,
 }
 
-/// Who is who.
+/// The parameters of one search, which are the same in all of its worlds.
 pub struct Cast {
     /// Node id and groups of each process.
     pub procs: Vec<(u8, Vec<usize>)>,
-    /// A watch may tell of one key before another. Otherwise waiters hear of all at once.
+    /// A watch may report a change of one key before that of another. If false, waiters see all
+    /// changes at once.
     pub hears_by_half: bool,
     pub mutant: Mutant,
 }
@@ -129,7 +128,7 @@ impl Cast {
         self.procs[usize::from(proc)].0
     }
 
-    /// Which of the groups of `proc` this one is.
+    /// Returns the position of `group` in the list of groups of `proc`.
     pub fn place(&self, proc: Proc, group: usize) -> usize {
         self.groups(proc).iter().position(|own| *own == group).unwrap()
     }
@@ -145,15 +144,16 @@ impl Store {
         Self { groups: vec![group; groups], revision: 0, leases: BTreeSet::new() }
     }
 
-    /// A new lease: the smallest number that is free; `used` are in somebody's hands.
+    /// Grants a lease with the smallest free id. Ids in `used` are skipped, because a process or a
+    /// delayed write still refers to them.
     pub fn grant(&mut self, used: &BTreeSet<u8>) -> u8 {
         let free = |id: &u8| !self.leases.contains(id) && !used.contains(id);
-        let lease = (1..=u8::MAX).find(free).expect("few leases");
+        let lease = (1..=u8::MAX).find(free).expect("the model never needs more than 255 leases");
         self.leases.insert(lease);
         lease
     }
 
-    /// The end of a lease, and of what hangs on it.
+    /// Ends a lease and deletes the tickets that are attached to it.
     pub fn end(&mut self, lease: u8) {
         self.leases.remove(&lease);
         for group in &mut self.groups {
@@ -161,7 +161,7 @@ impl Store {
         }
     }
 
-    /// The ticket under the node id of `proc`.
+    /// Returns the group's ticket that is stored under the node id of `proc`.
     pub fn ticket(&self, cast: &Cast, group: usize, proc: Proc) -> Option<&Ticket> {
         let same = |ticket: &&Ticket| cast.node(ticket.proc) == cast.node(proc);
         self.groups[group].tickets.iter().find(same)
@@ -171,7 +171,7 @@ impl Store {
         self.ticket(cast, group, proc).is_some_and(|t| t.changed == changed)
     }
 
-    /// Decides a transaction.
+    /// Evaluates a transaction's guards, and commits it if they hold.
     pub fn land(&mut self, cast: &Cast, write: &Write) -> Landed {
         let mutant = cast.mutant;
         let good = match write {

@@ -1,5 +1,6 @@
-//! The store and the processes that want its slots. Each waiter decides with the real
-//! `core::turn::Look::step`; what it then sends is what `lock/etcd/wait.rs` sends.
+//! The modelled etcd together with the processes that compete for its slots. Each waiter decides
+//! with the production code in `core::lock::turn`, and then sends the same transactions as
+//! `lock/etcd/wait.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,62 +15,62 @@ use super::{
     store::{Cast, Group, Landed, Mutant, Proc, Seen, Store, Write},
 };
 
-/// Where a process is.
+/// The position of a process in the lock protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum At {
-    /// It does not want a slot yet.
+    /// The process does not want a slot yet.
     Out,
-    /// It is about to look.
+    /// The process is about to read a snapshot of its groups.
     Fresh,
-    /// It has looked, and is about to do what follows.
+    /// The process has read this snapshot and is about to act on it.
     Looked(Vec<Group>),
-    /// It waits until something of what it looked at is another.
+    /// The process waits until one of the watched keys differs from this snapshot.
     Waits(Vec<Group>, Vec<Awaited>),
-    /// It was told that it holds a slot of every group.
+    /// The process believes that it holds a slot in each of its groups.
     Holds,
-    /// It takes its tickets back, as after an acquire that was given up.
+    /// The process is withdrawing its tickets, as after a cancelled attempt to acquire a slot.
     Leaving,
-    /// It left, or gave its slots back.
+    /// The process has left the queue or released its slots.
     Done,
-    /// Another installation uses its node id.
+    /// The process was refused because another installation uses its node id.
     Refused,
 }
 
-/// One process.
+/// The local state of one agent process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     pub at: At,
     pub lease: Option<u8>,
-    /// A join of unknown outcome may still arrive.
+    /// A transaction to join the queue got no response and may still be committed.
     in_doubt: bool,
-    /// An admin took a slot away from it.
+    /// An admin took a slot away from this process.
     robbed: bool,
-    /// It has sent a release, and may not have heard of its end.
+    /// The process has sent a release, but may not have received the response.
     released: bool,
 }
 
-/// Everything.
+/// One state of the model: etcd, all processes, and the transactions in transit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     pub store: Store,
     pub procs: Vec<Waiter>,
-    /// Transactions whose callers gave up, and which may still arrive.
+    /// Transactions whose callers timed out, and which may still reach etcd.
     pub flying: Vec<Write>,
-    /// Mishaps that may still happen.
+    /// The number of faults that may still be injected.
     pub mishaps: u8,
 }
 
-/// What becomes of a transaction and its answer.
+/// How the network treats a transaction and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Answered,
-    /// It is decided, but the answer is lost.
+    /// etcd executes the transaction, but the response is lost.
     Lost,
-    /// It arrives later, or never.
+    /// The transaction reaches etcd later, or never.
     Late,
 }
 
-/// What a watch tells of a group.
+/// The key of a group whose change a watch reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
     Slots,
@@ -77,23 +78,23 @@ pub enum Heard {
     Halt,
 }
 
-/// One step of the world.
+/// One transition of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Start(Proc),
     Look(Proc),
-    /// Its watch tells of one change that it waits for.
+    /// The process's watch reports a change of one key in the given group.
     Hears(Proc, Heard, usize),
     Act(Proc, Fate),
     Arrives(usize),
-    /// It dies, and comes back: to acquire, or to leave.
+    /// The process crashes and restarts, and then acquires again (true) or leaves the queue
+    /// (false).
     Dies(Proc, bool),
     LeaseEnds(u8),
     Settled(usize),
     Halts(usize),
-    /// For a time.
+    /// An admin halts the group for a limited time.
     HaltsFor(usize),
-    /// The time is over.
     HaltEnds(usize),
     Resumes(usize),
     Unlocks(Proc, usize),
@@ -108,7 +109,8 @@ impl World {
         Self { store: Store::new(groups), procs, flying: Vec::new(), mishaps }
     }
 
-    /// What can happen. Mishaps come last, so that the first action is the fair course of things.
+    /// Returns all possible actions. Fault-free actions come first, followed by faults if the
+    /// budget allows any.
     pub fn actions(&self, cast: &Cast) -> Vec<Action> {
         let mut fair: Vec<Action> = (0..self.flying.len()).map(Action::Arrives).collect();
         let mut bad = Vec::new();
@@ -138,7 +140,7 @@ impl World {
                 At::Fresh | At::Looked(_) | At::Waits(..) => {
                     bad.extend([true, false].map(|acquires| Action::Dies(proc, acquires)));
                 }
-                // The phase is durable: who dies here comes back to where it was.
+                // The agent's phase is saved on disk, so a crash in these states changes nothing.
                 At::Holds | At::Leaving | At::Out | At::Done | At::Refused => {}
             }
             for g in cast.groups(proc).iter().filter(|g| self.holds(**g, proc)) {
@@ -171,12 +173,12 @@ impl World {
         fair
     }
 
-    /// Whether anything is left to happen by itself.
+    /// Returns the first action that can happen without a fault, if there is one.
     pub fn fair(&self, cast: &Cast) -> Option<Action> {
         Self { mishaps: 0, ..self.clone() }.actions(cast).first().copied()
     }
 
-    /// Everybody has had it, or has left.
+    /// Returns whether every process has released its slots, left the queue or been refused.
     pub fn at_rest(&self) -> bool {
         self.procs.iter().all(|w| matches!(w.at, At::Done | At::Refused))
     }
@@ -185,7 +187,8 @@ impl World {
         self.store.groups[group].holders.contains(&proc)
     }
 
-    /// Is a ticket that `proc` waits for gone, or gone and another in its place? Then it looks again.
+    /// Returns whether a ticket that `proc` watches was deleted or replaced, which makes the
+    /// process read a new snapshot.
     fn gone(&self, cast: &Cast, proc: Proc, seen: &[Group], on: &[Awaited]) -> bool {
         on.iter().any(|awaited| {
             let Awaited::Ticket(name, node) = awaited else { return false };
@@ -198,8 +201,8 @@ impl World {
         })
     }
 
-    /// The changes of what `proc` waits for that its watch has not told of yet; of each key in order,
-    /// but one key may be heard of before another.
+    /// Returns the changes of watched keys that `proc` has not been notified of yet. Changes of one
+    /// key are reported in order, but different keys may be reported in any order.
     fn news<'a>(
         &'a self,
         cast: &'a Cast,
@@ -238,12 +241,13 @@ impl World {
             Heard::Settle => known.settling = is.settling,
             Heard::Halt => known.halt_lasts = is.halt_lasts,
         }
-        // A commit of its own that comes late is looked at again.
+        // If the process's own delayed write has made it a holder, it reads a new snapshot.
         let own = known.holders.contains(&p);
         self.at(p, if own { At::Fresh } else { At::Looked(seen) });
     }
 
-    /// Takes one step; says which promise it breaks, if it breaks one.
+    /// Performs one action. Returns an error that describes the violated invariant, if there is
+    /// one.
     pub fn take(&mut self, cast: &Cast, action: Action) -> Result<(), String> {
         if self.is_mishap(action) {
             self.mishaps -= 1;
@@ -324,7 +328,7 @@ impl World {
     fn at(&mut self, proc: Proc, at: At) {
         let waiter = &mut self.procs[usize::from(proc)];
         if !matches!(at, At::Fresh | At::Looked(_) | At::Waits(..)) {
-            // Nobody keeps the lease alive any more.
+            // The process stops renewing its lease.
             (waiter.lease, waiter.in_doubt) = (None, false);
         }
         waiter.at = at;
@@ -344,7 +348,7 @@ impl World {
         }
     }
 
-    /// What `wait.rs` does with a look.
+    /// Acts on a snapshot in the same way as `lock/etcd/wait.rs`.
     fn step(
         &mut self,
         cast: &Cast,
@@ -427,12 +431,12 @@ impl World {
         if all || robbed {
             Ok(())
         } else {
-            Err(format!("{p} is told that it holds what it does not"))
+            Err(format!("process {p} believes that it acquired slots that it does not hold"))
         }
     }
 
-    /// Reads and writes at once: the real one runs again when somebody was faster. Whether it is known
-    /// to be done.
+    /// Releases the slots of `p`, and returns whether the release is known to be complete. Reading
+    /// and writing are one step here, because the production code retries after a conflict.
     fn release(&mut self, cast: &Cast, p: Proc, fate: Fate, settle: bool) -> Result<bool, String> {
         let anybody = cast.mutant == Mutant::ReleasesAnybody;
         let node = cast.node(p);
@@ -468,7 +472,7 @@ impl World {
         Write::Leave { proc: p, changed: cast.groups(p).iter().filter_map(own).collect() }
     }
 
-    /// `None`: nothing is known.
+    /// Sends a transaction to etcd. Returns `None` if the sender receives no response.
     fn send(&mut self, cast: &Cast, write: Write, fate: Fate) -> Result<Option<Landed>, String> {
         match fate {
             Fate::Answered => self.land(cast, &write).map(Some),
@@ -501,7 +505,8 @@ impl World {
         lease
     }
 
-    /// Decides a transaction, and judges an admission by the moment before it.
+    /// Executes a transaction. If it grants a slot, checks the admission rules against the state
+    /// just before it.
     fn land(&mut self, cast: &Cast, write: &Write) -> Result<Landed, String> {
         let before = self.store.clone();
         let landed = self.store.land(cast, write);
@@ -512,25 +517,26 @@ impl World {
         trace::admissions(&before, &after, 0).map(|_| landed)
     }
 
-    /// What is true in every state.
+    /// Checks the invariants that must hold in every state.
     fn promises(&self, cast: &Cast) -> Result<(), String> {
         for (index, waiter) in self.procs.iter().enumerate() {
             let p = Proc::try_from(index).unwrap();
             let held = cast.groups(p).iter().filter(|g| self.holds(**g, p)).count();
             if matches!(waiter.at, At::Done | At::Refused) && held > 0 {
-                return Err(format!("{p} is done, and holds a slot"));
+                return Err(format!("process {p} has finished but still holds a slot"));
             }
             if !waiter.robbed && held > 0 && held < cast.groups(p).len() {
-                return Err(format!("{p} holds a part of its groups"));
+                return Err(format!("process {p} holds slots in only some of its groups"));
             }
             let kept = waiter.robbed || waiter.released || held == cast.groups(p).len();
             if waiter.at == At::Holds && !kept {
-                return Err(format!("{p} lost its slot"));
+                return Err(format!("process {p} lost its slot"));
             }
-            // All of them it may hold, by a write that came late: it is about to hear of that.
+            // A waiting process may hold slots in all of its groups through a delayed write,
+            // because its watch is about to report that.
             let part = held > 0 && held < cast.groups(p).len();
             if matches!(waiter.at, At::Waits(..)) && part {
-                return Err(format!("{p} waits, and keeps a part of its groups"));
+                return Err(format!("process {p} waits while holding slots in some of its groups"));
             }
         }
         Ok(())
@@ -551,7 +557,7 @@ fn number(lease: Option<u8>) -> Option<i64> {
     lease.map(i64::from)
 }
 
-/// A deliberate mistake in what follows from a look.
+/// Replaces a waiter's correct decision with the wrong one that `mutant` would make.
 fn mistaken(mutant: Mutant, step: Step, look: &Look, claim: &Holder) -> Step {
     let admitting = || {
         let each = look.groups.iter();
@@ -578,7 +584,7 @@ fn mistaken(mutant: Mutant, step: Step, look: &Look, claim: &Holder) -> Step {
     }
 }
 
-/// The groups in which the claim holds nothing yet.
+/// Returns the groups in which `claim` holds no slot yet.
 fn missing(look: &Look, claim: &Holder) -> BTreeMap<String, GroupLook> {
     let lacks = |g: &GroupLook| !g.slots.held_by(&claim.node, &claim.nonce);
     look.groups.iter().filter(|(_, g)| lacks(g)).map(|(n, g)| (n.clone(), g.clone())).collect()

@@ -1,5 +1,5 @@
-//! Maintenance windows: tables for clock changes and calendar edges, and properties against an
-//! oracle that walks minute by minute.
+//! Tests of maintenance windows: table tests for clock changes and calendar edge cases, and
+//! property tests against an oracle that evaluates every minute.
 
 #![allow(
     clippy::unwrap_used,
@@ -7,7 +7,7 @@
     clippy::cast_possible_wrap,
     clippy::cast_precision_loss,
     clippy::cast_sign_loss,
-    reason = "helpers of tests may panic like the tests themselves, and their numbers are small"
+    reason = "test helpers may panic like the tests themselves, and their numbers are small"
 )]
 
 mod oracle;

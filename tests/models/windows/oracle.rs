@@ -1,14 +1,15 @@
-//! Slow and obviously right: every minute of some weeks is looked at on its own.
+//! A slow but obviously correct reference implementation of `Schedule`, which evaluates each minute
+//! of a few weeks separately.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use lockkeeper_core::window::{Freeze, NotYet, Opening, Schedule, Window};
 
-/// Each minute from `first` on, and what the schedule says of it.
+/// The status of a schedule in each minute of a range that starts at `first`.
 pub struct Minutes {
     first: Timestamp,
-    /// Inside a window and no freeze.
+    /// For each minute, whether it is inside a window and outside every freeze.
     pub open: Vec<bool>,
-    /// Inside a freeze.
+    /// For each minute, whether it is inside a freeze.
     pub frozen: Vec<bool>,
 }
 
@@ -31,8 +32,8 @@ impl Minutes {
         Self { first, open: open.collect(), frozen }
     }
 
-    /// What [`Schedule::at`] must say of minute `now`; `None` where these minutes do not reach far
-    /// enough to tell.
+    /// Returns the status that [`Schedule::at`] must report for minute `now`, or `None` if the
+    /// oracle's range is too short to determine it.
     pub fn at(&self, schedule: &Schedule, now: usize, place: f64) -> Option<Expected> {
         if self.frozen[now] {
             return Some(Expected::Frozen(self.next(schedule, now, place)));
@@ -49,7 +50,7 @@ impl Minutes {
             Moment::At(moment) if self.instant(now) < moment => {
                 return Some(Expected::Waiting(closes, NotYet::Spread, Some(moment)));
             }
-            // Where the opening begins cannot be seen, but it is longer ago than the spread.
+            // The opening began before the oracle's range, but longer ago than the spread.
             Moment::Unseen if 60 * (now as u64) >= schedule.spread.as_secs() => {}
             Moment::Unseen => return None,
             Moment::At(_) => {}
@@ -66,14 +67,16 @@ impl Minutes {
         instant(self.first, minute)
     }
 
-    /// First and one-past-last minute of the opening around an open minute.
+    /// Returns the first minute and the exclusive end of the opening that contains the open minute
+    /// `now`.
     fn around(&self, now: usize) -> (usize, usize) {
         let begin = (0..now).rev().find(|minute| !self.open[*minute]).map_or(0, |shut| shut + 1);
         let end = (now..self.open.len()).find(|minute| !self.open[*minute]);
         (begin, end.unwrap_or(self.open.len()))
     }
 
-    /// When a node may begin at the earliest after `from`, a minute outside every opening.
+    /// Returns the earliest time at which a node may start a cycle after `from`, which must be a
+    /// minute outside every opening.
     fn next(&self, schedule: &Schedule, from: usize, place: f64) -> Option<Timestamp> {
         let mut minute = from;
         loop {
@@ -87,7 +90,8 @@ impl Minutes {
         }
     }
 
-    /// The node's own first moment in an opening.
+    /// Returns the node's earliest start in the opening from `begin` to `end`, given its position
+    /// in the spread.
     fn moment(&self, schedule: &Schedule, begin: usize, end: usize, place: f64) -> Moment {
         let (spread, least) = (schedule.spread.as_secs(), schedule.min_remaining.as_secs());
         let length = 60 * (end - begin) as u64;
@@ -104,16 +108,17 @@ impl Minutes {
     }
 }
 
-/// A node's first moment in an opening.
+/// The earliest time at which a node may start a cycle within one opening.
 enum Moment {
     At(Timestamp),
-    /// It has none.
+    /// The opening is shorter than `min_remaining`.
     TooShort,
-    /// The minutes do not reach far enough to tell.
+    /// The opening extends beyond the oracle's range, so the start cannot be determined.
     Unseen,
 }
 
-/// What the oracle says, as far as it can see; `None` = beyond its minutes.
+/// The window status according to the oracle. A timestamp is `None` if it is beyond the oracle's
+/// range.
 #[derive(Debug, PartialEq)]
 pub enum Expected {
     Open(Option<Timestamp>),
@@ -123,7 +128,8 @@ pub enum Expected {
 }
 
 impl Expected {
-    /// The answer in the oracle's terms: instants from `last` on are beyond its minutes.
+    /// Converts the schedule's result for comparison with the oracle. Instants from `last` on are
+    /// beyond the oracle's range and become `None`.
     pub fn of(opening: &Opening, last: Timestamp) -> Self {
         let seen = |instant: Option<Timestamp>| instant.filter(|instant| *instant < last);
         match opening {
@@ -141,22 +147,23 @@ fn instant(first: Timestamp, minute: usize) -> Timestamp {
     Timestamp::from_second(first.as_second() + 60 * minute as i64).unwrap()
 }
 
-/// Windows that opened this many minutes before the first may still be open in it.
+/// A window that opened up to this many minutes before the oracle's range may still be open within
+/// it.
 const BEFORE: usize = 8 * 24 * 60;
 
-/// What a clock shows in each minute, from [`BEFORE`] the first on.
+/// Returns the local time in `zone` for each minute, starting [`LOOKBACK_MINUTES`] before `first`.
 fn shown(zone: &TimeZone, first: Timestamp, count: usize) -> Vec<DateTime> {
     let begin = Timestamp::from_second(first.as_second() - 60 * BEFORE as i64).unwrap();
     (0..BEFORE + count).map(|minute| zone.to_datetime(instant(begin, minute))).collect()
 }
 
-/// A window opens in the first minute in which the clock has reached its start on one of its days,
-/// and covers the minutes of its length.
+/// Marks the minutes that `window` covers. A window opens in the first minute in which the local
+/// time has reached its start on one of its days, and stays open for its length.
 fn cover(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
     let length = window.length.as_secs() as usize / 60;
     let mut latest = shown[0];
     for (minute, now) in shown.iter().enumerate() {
-        // Dates whose start the clock reaches, or jumps past, for the first time in this minute.
+        // Find the dates whose start time the clock first reaches, or jumps past, in this minute.
         let mut date = latest.date();
         while latest < *now && date <= now.date() {
             let start = date.to_datetime(window.start);
@@ -170,7 +177,8 @@ fn cover(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
     }
 }
 
-/// Frozen is what lies between the first and the last minute with one of the dates.
+/// Marks as frozen all minutes from the first to the last one whose local date is within the
+/// freeze.
 fn freeze_over(frozen: &mut [bool], freeze: &Freeze, first: Timestamp) {
     let has_date = |minute: &usize| {
         let date = freeze.zone.to_datetime(instant(first, *minute)).date();

@@ -1,4 +1,5 @@
-//! Properties: the quick search says what the oracle says, and holds together for any instant.
+//! Property tests: `Schedule` agrees with the minute-by-minute oracle, and gives consistent results
+//! for any instant.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::{
     utc, zone,
 };
 
-/// Zones with an instant near a clock change of theirs (or none at all).
+/// Time zones, each with an instant near one of its clock changes, or at a calendar edge if it has
+/// none.
 const CHANGES: [(&str, &str); 16] = [
     ("Europe/Berlin", "2026-03-29T01:00:00Z"),
     ("Europe/Berlin", "2026-10-25T01:00:00Z"),
@@ -25,7 +27,7 @@ const CHANGES: [(&str, &str); 16] = [
     // Midnight is skipped; 23:00 to midnight happens twice.
     ("America/Sao_Paulo", "2018-11-04T03:00:00Z"),
     ("America/Sao_Paulo", "2018-02-18T02:00:00Z"),
-    // One minute past midnight the clock goes back into yesterday.
+    // At one minute past midnight, the clock goes back to the previous date.
     ("America/St_Johns", "2010-11-07T02:31:00Z"),
     ("America/St_Johns", "2011-03-13T03:31:00Z"),
     ("Asia/Kathmandu", "2026-12-31T18:15:00Z"),
@@ -42,7 +44,7 @@ const AFTER: usize = 12 * DAY;
 fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<Window>> {
     let days =
         prop_oneof![Just(DAILY.to_vec()), proptest::sample::subsequence(DAILY.to_vec(), 1..7),];
-    // Clocks change at night.
+    // Prefer start times at night, when clock changes happen.
     let hour = prop_oneof![2 => prop_oneof![0_i8..4, Just(23)], 1 => 0_i8..24];
     let start = (hour, prop_oneof![Just(0_i8), Just(30), 0_i8..60])
         .prop_map(|(hour, minute)| Time::new(hour, minute, 0, 0).unwrap());
@@ -73,7 +75,7 @@ fn freezes(zone_name: &'static str, near: Timestamp) -> impl Strategy<Value = Ve
     vec(one, 0..3)
 }
 
-/// A schedule and an instant near a clock change of its zone.
+/// Generates a schedule and an instant near a clock change in its time zone.
 fn cases() -> impl Strategy<Value = (Schedule, Timestamp)> {
     proptest::sample::select(CHANGES.to_vec()).prop_flat_map(|(zone_name, change)| {
         let near = utc(change);
@@ -119,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_search_says_what_looking_at_every_minute_says(
+    fn schedule_agrees_with_the_minute_by_minute_oracle(
         (schedule, near) in cases(),
         place in places(),
         far in vec(BEFORE - 2 * DAY..BEFORE + 8 * DAY, 20),
@@ -133,7 +135,8 @@ proptest! {
             let found = schedule.at(now, place);
             prop_assert_eq!(schedule.contains(now), minutes.open[minute], "contains {}", now);
             if let Some(expected) = minutes.at(&schedule, minute, place) {
-                // What the oracle cannot see, it does not know; what it sees must be found.
+                // If the next start is beyond the oracle's range, only the kind of status must
+                // match. Otherwise the results must be equal.
                 let found = Expected::of(&found, last);
                 let blind = matches!(
                     &expected,
@@ -146,7 +149,7 @@ proptest! {
     }
 
     #[test]
-    fn edges_are_open_at_their_first_second_and_shut_at_their_end((schedule, near) in cases()) {
+    fn openings_include_their_start_and_exclude_their_end((schedule, near) in cases()) {
         for span in schedule.openings(near).take(6) {
             if let Some(opens) = span.opens {
                 prop_assert!(schedule.contains(opens));
@@ -160,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn a_node_that_waits_until_next_may_begin_then(
+    fn next_is_the_earliest_time_at_which_a_node_may_begin(
         (schedule, near) in cases(),
         offset in -20_000_i64..20_000,
         place in 0.0..=1.0_f64,
@@ -175,7 +178,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cycle_begins_only_inside_and_with_enough_time_left(
+    fn cycle_begins_only_inside_a_window_with_enough_time_left(
         (schedule, near) in cases(),
         offset in -20_000_i64..20_000,
         place in 0.0..=1.0_f64,
@@ -191,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn every_instant_there_is_has_an_answer(
+    fn every_representable_instant_has_a_consistent_status(
         (schedule, _) in cases(),
         now in any_instant(),
         place in any::<f64>(),
@@ -204,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn nonsense_in_the_fields_has_an_answer_too(
+    fn extreme_field_values_do_not_panic(
         (mut schedule, near) in cases(),
         days in any::<bool>(),
         extremes in any::<bool>(),

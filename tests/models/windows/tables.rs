@@ -1,18 +1,19 @@
-//! Tables: what the manual promises, one line a promise.
+//! Table tests for the behaviour of maintenance windows that the manual documents.
 
 use jiff::{Timestamp, civil::Weekday};
 use lockkeeper_core::window::{Monthly, NotYet, Opening, Schedule, Span, Window};
 
 use super::{DAILY, clock, freeze, hours, minutes, schedule, utc, window, zone};
 
-/// The first openings from `from` on, as pairs of instants.
+/// Returns the first `count` openings from `from` on, as formatted opening and closing times.
 fn openings(schedule: &Schedule, from: &str, count: usize) -> Vec<(String, String)> {
     let text = |instant: Option<Timestamp>| instant.unwrap().to_string();
     let spans = schedule.openings(utc(from)).take(count);
     spans.map(|Span { opens, closes }| (text(opens), text(closes))).collect()
 }
 
-/// A window of `length` at `start` in `zone`, looked at from `from`: opens, closes.
+/// A test case for a daily window: time zone, start time, length in minutes, the instant to search
+/// from, and the expected opening and closing times.
 type Row<'a> = (&'a str, &'a str, u64, &'a str, (&'a str, &'a str));
 
 fn check(rows: &[Row<'_>]) {
@@ -63,7 +64,7 @@ fn a_start_that_the_clock_skips_happens_when_it_jumps_and_keeps_its_length() {
             "2026-03-07T12:00:00Z",
             ("2026-03-08T07:00:00Z", "2026-03-08T08:00:00Z"),
         ),
-        // Half an hour only: 02:00 becomes 02:30.
+        // The clock jumps by only half an hour: 02:00 becomes 02:30.
         (
             "Australia/Lord_Howe",
             "02:15",
@@ -120,7 +121,7 @@ fn a_start_that_happens_twice_counts_the_first_time() {
             "2026-04-04T00:00:00Z",
             ("2026-04-04T14:45:00Z", "2026-04-04T15:00:00Z"),
         ),
-        // Not on the second 02:30, an hour later: the next is a day later.
+        // The window does not open at the second 02:30, an hour later, but on the next day.
         (
             "Europe/Berlin",
             "02:30",
@@ -134,7 +135,7 @@ fn a_start_that_happens_twice_counts_the_first_time() {
 #[test]
 fn length_is_elapsed_time_whatever_the_clock_shows() {
     check(&[
-        // 23:00 for 5 h: until 05:00 in spring, 03:00 in autumn.
+        // A window of 5 hours from 23:00 ends at 05:00 in spring and at 03:00 in autumn.
         (
             "Europe/Berlin",
             "23:00",
@@ -173,9 +174,9 @@ fn a_window_on_a_date_that_is_skipped_opens_when_the_clock_jumps_over_it() {
 #[test]
 fn windows_run_over_midnight_the_week_the_month_and_the_year() {
     let sunday = schedule([window(&[Weekday::Sunday], "23:00", hours(4), "UTC")]);
-    assert!(sunday.contains(utc("2026-08-31T02:59:59Z")), "Monday, over the end of the week");
+    assert!(sunday.contains(utc("2026-08-31T02:59:59Z")), "Sunday's window extends into Monday");
     assert!(!sunday.contains(utc("2026-08-31T03:00:00Z")));
-    assert!(!sunday.contains(utc("2026-09-01T01:00:00Z")), "Tuesday is not a Sunday night");
+    assert!(!sunday.contains(utc("2026-09-01T01:00:00Z")), "Sunday's window is closed on Tuesday");
     let friday = schedule([window(&[Weekday::Friday], "22:00", hours(6), "UTC")]);
     assert!(!friday.contains(utc("2026-11-20T01:00:00Z")), "the night before Friday");
     assert!(friday.contains(utc("2026-11-21T01:00:00Z")), "the night after Friday");
@@ -227,7 +228,7 @@ fn overlapping_and_adjoining_windows_are_one_opening() {
     ]);
     let expected = ("2026-11-20T02:00:00Z".to_owned(), "2026-11-20T06:30:00Z".to_owned());
     assert_eq!(openings(&chain, "2026-11-20T00:00:00Z", 1), std::slice::from_ref(&expected));
-    assert_eq!(openings(&chain, "2026-11-20T05:45:00Z", 1), [expected], "seen from inside");
+    assert_eq!(openings(&chain, "2026-11-20T05:45:00Z", 1), [expected], "searching from inside the opening");
 }
 
 #[test]
@@ -236,7 +237,7 @@ fn windows_of_two_zones_may_meet() {
         window(&DAILY, "02:00", hours(1), "Europe/Berlin"),
         window(&DAILY, "02:00", hours(1), "UTC"),
     ]);
-    // One hour apart in winter, so that they adjoin; two in summer.
+    // The zones are one hour apart in winter, so the windows adjoin, and two hours apart in summer.
     let winter = ("2026-01-15T01:00:00Z".to_owned(), "2026-01-15T03:00:00Z".to_owned());
     assert_eq!(openings(&both, "2026-01-15T00:00:00Z", 1), [winter]);
     let summer = ("2026-07-15T00:00:00Z".to_owned(), "2026-07-15T01:00:00Z".to_owned());
@@ -279,7 +280,7 @@ fn a_freeze_closes_an_open_window_and_its_end_opens_one() {
     assert_eq!(schedule.at(midnight, 0.0), frozen);
     assert!(!schedule.contains(utc("2026-12-25T22:00:00Z")));
     assert_eq!(schedule.at(utc("2027-01-03T22:59:59Z"), 0.0), frozen);
-    // The window of the evening before is open still, until 04:00.
+    // The previous evening's window is still open, until 04:00.
     let closes = Some(utc("2027-01-04T03:00:00Z"));
     assert_eq!(schedule.at(thaw, 0.0), Opening::Open { closes });
 }
@@ -298,7 +299,7 @@ fn freezes_count_in_their_own_zone_and_join() {
     let next = Some(utc("2026-12-26T15:00:00Z"));
     let reason = "2026-12-24 to 2026-12-24".to_owned();
     assert_eq!(schedule.at(utc("2026-12-23T15:00:00Z"), 0.0), Opening::Frozen { reason, next });
-    // With a spread, nobody begins at the first second after it.
+    // The spread also delays the first start after a freeze.
     schedule.spread = hours(2);
     let Opening::Frozen { next, .. } = schedule.at(utc("2026-12-24T00:00:00Z"), 0.5) else {
         panic!("not frozen on a frozen date");
@@ -308,7 +309,7 @@ fn freezes_count_in_their_own_zone_and_join() {
 
 #[test]
 fn a_freeze_over_a_clock_change_holds_whole_dates() {
-    // 23:01 to midnight happens twice in St. John's: the date comes back for an hour.
+    // 23:01 to midnight happens twice in St. John's, so the frozen date returns for an hour.
     let once = Schedule {
         freezes: vec![freeze("2010-11-06", "2010-11-06", "America/St_Johns")],
         ..Schedule::default()
@@ -331,11 +332,11 @@ fn each_node_begins_at_its_own_place_in_the_spread() {
     assert_eq!(schedule.at(now, 0.25), wait("2026-11-20T02:15:00Z"));
     assert_eq!(schedule.at(now, 1.0), wait("2026-11-20T03:00:00Z"));
     assert_eq!(schedule.at(utc("2026-11-20T02:15:00Z"), 0.25), Opening::Open { closes });
-    // Places out of range are the nearest in range.
+    // Positions outside 0 to 1 are clamped.
     assert_eq!(schedule.at(now, 7.0), schedule.at(now, 1.0));
     assert_eq!(schedule.at(now, -7.0), schedule.at(now, 0.0));
     assert_eq!(schedule.at(now, f64::NAN), schedule.at(now, 0.0));
-    // The place counts from the opening, also when it is asked for the next one.
+    // The node's offset in the spread also applies to the next opening.
     let next = Some(utc("2026-11-21T02:15:00Z"));
     assert_eq!(schedule.at(utc("2026-11-20T12:00:00Z"), 0.25), Opening::Closed { next });
 }
@@ -346,7 +347,7 @@ fn the_spread_never_reaches_into_the_time_that_must_remain() {
     schedule.spread = hours(12);
     schedule.min_remaining = minutes(90);
     let Opening::Closed { next } = schedule.at(utc("2026-11-20T00:00:00Z"), 1.0) else {
-        panic!("open before it opens");
+        panic!("not closed before the window's start time");
     };
     assert_eq!(next, Some(utc("2026-11-20T02:30:00Z")));
     assert!(schedule.at(utc("2026-11-20T02:30:00Z"), 1.0).may_begin());
@@ -356,7 +357,7 @@ fn the_spread_never_reaches_into_the_time_that_must_remain() {
 fn nothing_begins_when_too_little_is_left() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(1), "UTC")]);
     schedule.min_remaining = minutes(15);
-    assert!(schedule.at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin(), "exactly enough is enough");
+    assert!(schedule.at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin(), "exactly min_remaining is enough");
     assert_eq!(
         schedule.at(utc("2026-11-20T02:45:00.000000001Z"), 0.0),
         Opening::OpenButWaiting {
@@ -365,7 +366,7 @@ fn nothing_begins_when_too_little_is_left() {
             next: Some(utc("2026-11-21T02:00:00Z")),
         }
     );
-    assert!(schedule.contains(utc("2026-11-20T02:59:00Z")), "a cycle already begun may go on");
+    assert!(schedule.contains(utc("2026-11-20T02:59:00Z")), "a running cycle may continue");
 }
 
 #[test]
@@ -423,7 +424,7 @@ fn people_think_of_an_instant_in_the_zone_of_the_window_it_is_in() {
     assert_eq!(clock("02:00"), both.windows[0].start);
 }
 
-/// The next openings from an instant on, as they begin and end.
+/// Returns the opening and closing times of the next `count` openings of `window`, from `from` on.
 fn next(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Timestamp)> {
     let schedule = schedule([window]);
     let spans = schedule.openings(utc(from)).take(count);
@@ -442,7 +443,7 @@ fn a_window_may_open_once_a_month() {
     window.monthly = vec![Monthly { which: -1, day: Weekday::Friday }];
     let expected = ["2026-10-30T02:00:00Z", "2026-11-27T02:00:00Z", "2026-12-25T02:00:00Z"];
     assert_eq!(opens(&window, "2026-10-01T00:00:00Z"), expected);
-    // Months with five Mondays are up to three apart.
+    // Months with five Mondays can be several months apart.
     window.monthly = vec![Monthly { which: 5, day: Weekday::Monday }];
     let expected = ["2026-11-30T02:00:00Z", "2027-03-29T02:00:00Z", "2027-05-31T02:00:00Z"];
     assert_eq!(opens(&window, "2026-09-01T00:00:00Z"), expected);
@@ -459,7 +460,7 @@ fn a_window_may_end_at_a_clock_time_whatever_the_clocks_do_before() {
     ] {
         assert_eq!(next(window.clone(), from, 1), [(utc(opens), utc(closes))]);
     }
-    // There is nothing between 02:15 and 02:45 on that day.
+    // On 29 March the clock skips 02:15 to 02:45, so the window does not open that day.
     (window.start, window.end) = (clock("02:15"), Some(clock("02:45")));
     let found = next(window, "2026-03-29T00:00:00Z", 1);
     assert_eq!(found, [(utc("2026-03-30T00:15:00Z"), utc("2026-03-30T00:45:00Z"))]);

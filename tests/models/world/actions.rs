@@ -1,4 +1,5 @@
-//! What happens in the world, apart from effects.
+//! Applies an `Action` to the simulated world: crashes, reboots, the passing of time, and admin
+//! commands. `effects.rs` handles the actions on in-flight effects.
 
 use std::rc::Rc;
 
@@ -15,7 +16,8 @@ use super::{Action, Outcomes, Setup, World, name, violation};
 use crate::normal;
 
 impl World {
-    /// Lets `action` happen. `Ok(false)`: it cannot happen here.
+    /// Performs `action` and checks the fleet-wide invariants. Returns `Ok(false)` if the action is
+    /// not possible in this world.
     pub fn act(&mut self, setup: &Setup, action: Action) -> Outcomes<bool> {
         let happened = self.happens(setup, action)?;
         if happened {
@@ -130,7 +132,7 @@ impl World {
         }
     }
 
-    /// The agent is gone; what is left is its state file.
+    /// Kills the agent, so that only its state file remains. Returns false if it was not running.
     pub(super) fn crash(&mut self, setup: &Setup, n: usize) -> bool {
         if !self.nodes[n].agent.alive {
             return false;
@@ -161,10 +163,11 @@ impl World {
         Ok(true)
     }
 
-    /// Whether one that was accepted can come now: it is awaited, and there is a reason.
+    /// Returns whether an accepted reboot can happen now. Fails if the agent does not expect the
+    /// reboot, or if there is no reason for it.
     fn reboot_comes(&self, n: usize) -> Outcomes<bool> {
         let node = &self.nodes[n];
-        // A shutdown waits for the units.
+        // A shutdown waits for the apply and rollback units.
         if !node.machine.reboot_pending || node.machine.busy() {
             return Ok(false);
         }
@@ -185,7 +188,8 @@ impl World {
         Ok(true)
     }
 
-    /// Neither an admin's wish, nor an order to install, is answered by one.
+    /// Performs a pending reboot as a soft reboot, if possible. A soft reboot satisfies neither an
+    /// admin's reboot request nor an installation scheduled for the next boot.
     pub(super) fn soft_reboot(&mut self, setup: &Setup, n: usize, helped: bool) -> Outcomes<bool> {
         let node = &self.nodes[n];
         let job = node.agent.state.phase.held();

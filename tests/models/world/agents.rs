@@ -1,4 +1,5 @@
-//! What agents make of events.
+//! Simulates the agent's driver: passes events to the state machine, checks each step, and starts
+//! its effects.
 
 use std::rc::Rc;
 
@@ -18,7 +19,8 @@ use super::{Flight, Node, Outcomes, Setup, Violation, World, name, violation};
 use crate::{machine::version, normal};
 
 impl Node {
-    /// The agent drops its unanswered calls to check and to stage. The executor goes on with them.
+    /// Drops the agent's outstanding calls to check for and stage updates. The executor continues
+    /// their downloads.
     pub(super) fn abandon_downloads(&mut self, setup: &Setup) {
         let unanswered = |flight: &mut Flight| is_supply(&flight.effect) && flight.answer.is_none();
         for flight in self.agent.flight.extract_if(.., unanswered) {
@@ -28,7 +30,7 @@ impl Node {
 }
 
 impl World {
-    /// Gives an event to an agent. True: it was not ignored.
+    /// Passes an event to the agent of node `n`. Returns false if the agent ignored it.
     pub(super) fn feed(
         &mut self,
         setup: &Setup,
@@ -44,7 +46,7 @@ impl World {
         Ok(taken)
     }
 
-    /// Writes the new state down, then begins the effects.
+    /// Checks the invariants of a step, saves its new state, and starts its effects.
     pub(super) fn take_step(
         &mut self,
         setup: &Setup,
@@ -71,7 +73,7 @@ impl World {
             {
                 return violation(format!("{} applies {plan} again", name(n)));
             }
-            // What was begun before on the same side is not run any more.
+            // A new effect cancels earlier effects of the same kind: update preparation, or cycle.
             agent.flight.retain(|f| is_supply(&f.effect) != is_supply(&effect));
             agent.flight.push(Flight { id, effect, answer: None });
         }
@@ -84,7 +86,7 @@ impl World {
         if let Task::Running { id, .. } = agent.state.task
             && !agent.flight.iter().any(|flight| flight.id == id)
         {
-            return violation(format!("{} waits for what nobody does", name(n)));
+            return violation(format!("{} waits for an effect that is not in flight", name(n)));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Effects: carried out, spoiled, answered.
+//! Executes the agents' in-flight effects, injects faults into them, and delivers their outcomes.
 
 use lockkeeper_core::{
     cycle::{
@@ -29,7 +29,7 @@ impl World {
         }
     }
 
-    /// Carries an effect out. False: there is nothing to be done now.
+    /// Executes an in-flight effect. Returns false if it cannot make progress now.
     pub(super) fn carry(&mut self, setup: &Setup, n: usize, id: EffectId) -> Outcomes<bool> {
         let Some(Flight { effect, answer: None, .. }) = self.flight(n, id).cloned() else {
             return Ok(false);
@@ -64,7 +64,7 @@ impl World {
                 self.slots = self.slots.halted(halt);
                 Some(Outcome::Halted)
             }
-            // One unit at a time, and each is waited for.
+            // Only one apply or rollback unit runs at a time, so wait until the running one ends.
             Effect::Apply(_) | Effect::Finish(_) | Effect::Undo(_)
                 if self.nodes[n].machine.busy() =>
             {
@@ -78,7 +78,8 @@ impl World {
         Ok(true)
     }
 
-    /// The executor's lock: `effect` waits for a running download, cancels it, or does not need the lock.
+    /// Models the executor's lock: `effect` waits for a running download (returns true), cancels
+    /// the download, or does not need the lock.
     fn waits_for_download(&mut self, setup: &Setup, n: usize, effect: &Effect) -> Outcomes<bool> {
         if self.nodes[n].machine.download.is_none() {
             return Ok(false);
@@ -145,7 +146,7 @@ impl World {
             Err(refusal @ Refusal::DuplicateNode { .. }) => {
                 self.answer(n, id, Outcome::Failed(refusal.to_string()));
             }
-            // A slot that an admin took by hand is waited for like any other.
+            // A node waits for a slot that an admin took manually, as for any other occupied slot.
             Err(
                 Refusal::Full { .. }
                 | Refusal::Halted(_)
@@ -156,7 +157,8 @@ impl World {
         true
     }
 
-    /// An effect goes otherwise than it should. False: not this one.
+    /// Makes an in-flight effect fail with `fault`. Returns false if the fault does not apply to
+    /// this effect.
     pub(super) fn spoil(&mut self, setup: &Setup, n: usize, id: EffectId, how: Spoil) -> bool {
         let Some(Flight { effect, answer, .. }) = self.flight(n, id).cloned() else {
             return false;
@@ -181,11 +183,11 @@ impl World {
                 Outcome::HookFailed(text())
             }
             (Spoil::Hook, Effect::Drain, None) => {
-                // The hooks before it have done their part.
+                // The hooks before the failing one have already run.
                 (self.machine(n).draining, self.machine(n).drained) = (true, true);
                 Outcome::HookFailed(text())
             }
-            // The link of an earlier request stays: nothing of it was taken back.
+            // A hook failure does not cancel an installation that an earlier request scheduled.
             (Spoil::Hook, Effect::ApplyAtBoot { .. }, None) => Outcome::HookFailed(text()),
             (Spoil::Refused, Effect::Apply(plan), None) if !unit && !installed(plan) => {
                 Outcome::ApplyRefused(text())
@@ -197,7 +199,7 @@ impl World {
             }
             (Spoil::Refused, Effect::Reboot(_), None) => Outcome::RebootRefused(text()),
             (Spoil::Refused, Effect::ApplyAtBoot { .. }, None) => {
-                // A refusal takes back what an earlier request has arranged.
+                // A refusal cancels an installation that an earlier request scheduled.
                 self.machine(n).ordered = None;
                 Outcome::RebootRefused(text())
             }

@@ -1,4 +1,4 @@
-//! A number for each world, to know it again.
+//! A fast hash function, with which the search recognizes worlds that it has already visited.
 
 use std::hash::{Hash, Hasher};
 
@@ -8,7 +8,7 @@ pub(super) fn hash(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A quick hash of 64 bits: folded multiplication of each eight bytes.
+/// A fast 64-bit hasher that applies a folded multiplication to every eight bytes.
 struct Mix(u64);
 
 impl Mix {

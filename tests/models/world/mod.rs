@@ -1,10 +1,13 @@
-//! An honest environment for agents: machines, the lock store, admins, and every kind of bad luck.
+//! A simulated environment for agents: machines, the lock store, admins, and injected faults. Both
+//! `core_model` and `core_properties` run the production state machine in it.
 //!
-//! A reboot is requested now and happens later. What an agent ordered may have been carried out, or
-//! not, when its answer is lost or the agent dies. An apply runs on without the agent, and is cut
-//! short by a power cut. So does a download, which holds the executor's lock meanwhile. Tickets of dead
-//! waiters expire. A late write of a dead agent is not modelled apart from a lost answer: the store takes
-//! a write only on the revision that was read.
+//! A reboot happens some time after it is requested. If a response is lost or the agent crashes,
+//! the effect may or may not have been executed. Installations and downloads continue without the
+//! agent, but a power cut interrupts them. A running download holds the executor's lock. The queue
+//! tickets of crashed agents expire.
+//!
+//! A delayed write from a crashed agent is modelled only as a lost response, because the lock store
+//! accepts a write only at the revision that was read.
 
 mod actions;
 mod agents;
@@ -33,20 +36,21 @@ use crate::{
     normal,
 };
 
-/// The functions under test; a mutant replaces some of them.
+/// The functions under test. A mutation test replaces some of them with broken versions.
 #[derive(Clone, Copy)]
 pub struct Rules {
     pub step: fn(&State, &Policy, Now, Event) -> Step,
     pub resume: fn(State, &BootId, &Policy, Now) -> Step,
     pub admit: fn(&Slots, &Holder) -> Result<Slots, Refusal>,
-    /// What leaving the queue answers to the question whether a slot is held.
+    /// Maps whether a node really holds a slot to the value that `Effect::LeaveQueue` reports.
     pub held: fn(bool) -> bool,
-    /// A step of a cycle that needs the executor's lock cancels a download, and does not wait for it.
+    /// A cycle step that needs the executor's lock cancels a running download instead of waiting
+    /// for it.
     pub preempts: bool,
 }
 
 impl Rules {
-    /// Those of the program.
+    /// Returns the unmodified production functions.
     pub fn real() -> Self {
         Self {
             step: lockkeeper_core::cycle::step::step,
@@ -58,41 +62,44 @@ impl Rules {
     }
 }
 
-/// What does not change in one world.
+/// The parameters of a simulation, which stay constant while the `World` changes.
 pub struct Setup {
     pub rules: Rules,
     pub releases: Vec<Release>,
-    /// For each node: acting by night, off, acting at any time.
+    /// Three policies for each node: update in a nightly window, never update, and update at any
+    /// time.
     pub policies: Vec<[Policy; 3]>,
-    /// Agents check for updates.
+    /// Agents check for updates and stage them.
     pub supply: bool,
-    /// Times and numbers are mapped to a few, so that the worlds are finitely many.
+    /// Times and counters are normalized after each step, so that the number of distinct worlds is
+    /// finite.
     pub finite: bool,
-    /// What else every step (of a state) must keep.
+    /// An additional check that every step of an agent must pass.
     pub audit: fn(&Step, &Policy, Now) -> Result<(), String>,
 }
 
-/// A world.
+/// One state of the simulation: all nodes, the lock store, and the clock.
 #[derive(Clone)]
 pub struct World {
     pub nodes: Vec<Rc<Node>>,
     pub slots: Slots,
     pub queue: Vec<usize>,
-    /// Which of the policies is in force.
+    /// The index of the active policy in `WorldConfig::policies`.
     pub policy: usize,
     /// The wall clock, in seconds since 1970.
     pub wall: i64,
-    /// The newest release in the channel.
+    /// The version of the newest release in the channel.
     pub channel: u32,
-    /// The lock store answers.
+    /// The lock store is reachable.
     pub store_up: bool,
-    /// An admin has resumed the group or unlocked a node: what comes of it is theirs.
+    /// An admin has resumed the group or unlocked a node, which waives the invariants about halts
+    /// and bad releases.
     pub interfered: bool,
-    /// An admin has lowered `max` below the number of holders.
+    /// An admin has lowered `max` below the current number of slot holders.
     pub lowered: bool,
-    /// The most slots there have been.
+    /// The highest number of slots that the group has had.
     pub most: u32,
-    /// Bad luck left.
+    /// The number of faults that may still be injected.
     pub budget: u8,
 }
 
@@ -101,11 +108,11 @@ pub struct World {
 pub struct Node {
     pub machine: Machine,
     pub agent: Agent,
-    /// The fingerprint, once it has been asked for.
+    /// The hash of this node, computed on first use.
     print: Cell<Option<u64>>,
 }
 
-/// An agent, dead or alive. What it remembers is durable before an effect begins.
+/// A running or crashed agent. Its state is saved to disk before any effect starts.
 #[derive(Clone, Hash)]
 pub struct Agent {
     pub state: Rc<State>,
@@ -113,63 +120,64 @@ pub struct Agent {
     pub flight: Vec<Flight>,
 }
 
-/// An effect that was begun.
+/// An effect that the agent has issued and whose outcome it has not received yet.
 #[derive(Clone, Hash)]
 pub struct Flight {
     pub id: EffectId,
     pub effect: Effect,
-    /// Carried out, with this answer on its way.
+    /// The outcome that awaits delivery to the agent, once the effect has been executed.
     pub answer: Option<Outcome>,
 }
 
-/// What can happen.
+/// One transition of the simulation. For actions on a node, the first field is the node's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// The agent starts.
+    /// The node's agent starts.
     Start(usize),
-    /// An effect is carried out as it should be.
+    /// An in-flight effect is executed without a fault.
     Carry(usize, EffectId),
-    /// An effect is answered in another way.
+    /// An in-flight effect fails with the given fault.
     Spoil(usize, EffectId, Spoil),
-    /// An answer arrives.
+    /// An effect's outcome reaches the agent.
     Deliver(usize, EffectId),
-    /// An answer arrives after every deadline.
+    /// An effect's outcome reaches the agent after every timeout has expired.
     DeliverLate(usize, EffectId),
-    /// The agent looks at the clock when its next deadline has come.
+    /// The agent receives a tick at its next deadline.
     Deadline(usize),
-    /// Milliseconds pass; agents whose time has come look at the clock.
+    /// Time advances by this many milliseconds, and agents whose wake-up is due receive a tick.
     Advance(u64),
-    /// Somebody sets the wall clock forward or back, by seconds.
+    /// The wall clock jumps forward or back by this many seconds.
     SetWall(i64),
-    /// The agent dies.
+    /// The node's agent crashes.
     Crash(usize),
     /// The machine loses power.
     PowerCut(usize),
-    /// A reboot that was accepted comes.
+    /// An accepted reboot happens.
     Reboot(usize),
-    /// One that was accepted comes as a soft-reboot; it helps, or not.
+    /// An accepted reboot happens as a soft reboot. The flag says whether it clears the need to
+    /// reboot.
     SoftReboot(usize, bool),
-    /// A reboot that was accepted never comes.
+    /// An accepted reboot never happens.
     RebootLost(usize),
-    /// A download ends that the agent no longer waits for.
+    /// A download that the agent no longer waits for completes.
     DownloadEnds(usize),
-    /// The apply unit ends.
+    /// The apply or rollback unit ends. The flag says whether it succeeded.
     UnitEnds(usize, bool),
-    /// Something on a disturbed node is not healthy, for a while.
+    /// A node that is down for an update becomes temporarily unhealthy.
     Sicken(usize),
-    /// It is healthy again.
+    /// A temporarily unhealthy node becomes healthy again.
     Recover(usize),
-    /// The ticket of a dead waiter expires.
+    /// The queue ticket of a crashed agent expires.
     Expire(usize),
-    /// The window opens or closes.
+    /// The maintenance window opens (true) or closes (false).
     Window(bool),
-    /// The policy is replaced.
+    /// All nodes switch to the policy with this index.
     Policy(usize),
-    /// An admin asks a node.
+    /// An admin sends a request to a node's agent.
     Ask(usize, Ask),
-    /// An admin takes the slot away from a node.
+    /// An admin takes the lock slot away from a node.
     Unlock(usize),
-    /// An admin takes a slot for a node.
+    /// An admin manually takes a lock slot on behalf of a node.
     Lock(usize),
     /// An admin halts the group.
     Halt,
@@ -179,32 +187,31 @@ pub enum Action {
     SetMax(u32),
     /// An admin fixes a node whose update failed.
     Mend(usize),
-    /// The lock store goes or comes.
+    /// The lock store becomes reachable (true) or unreachable (false).
     Store(bool),
-    /// The channel has another release.
+    /// The next release is published in the channel.
     Publish,
 }
 
-/// How an effect can go otherwise.
+/// The ways in which an effect can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Spoil {
-    /// Not done; the answer says that it failed.
+    /// The effect is not completed, and the agent receives a failure.
     Undone,
-    /// Done; the answer is lost.
+    /// The effect is executed, but its response is lost.
     Lost,
-    /// Refused.
+    /// The installation, rollback or reboot is refused.
     Refused,
-    /// What is to be done is not in order.
+    /// The plan that should be installed during the next boot is rejected.
     Unready,
-    /// A blocker is there.
+    /// The probe finds a blocker.
     Blocked,
-    /// A hook says no.
     Hook,
-    /// It cannot be determined.
+    /// The probe or the reboot check cannot determine its result.
     Unknown,
 }
 
-/// A broken promise of the agents.
+/// The description of a violated invariant.
 #[derive(Clone, Debug)]
 pub struct Violation(pub String);
 
@@ -214,13 +221,13 @@ fn violation<T>(text: impl Into<String>) -> Outcomes<T> {
     Err(Violation(text.into()))
 }
 
-/// Id of a node.
+/// Returns the node id of the node with index `n`.
 pub fn name(n: usize) -> String {
     format!("web-{n}")
 }
 
 impl World {
-    /// Nodes in `states`, free slots.
+    /// Creates a world with one node for each of `states`, and with all lock slots free.
     pub fn new(setup: &Setup, states: Vec<State>, max: u32, budget: u8) -> Self {
         let channel = u32::try_from(setup.releases.len()).unwrap();
         let node = |mut state: State| {
@@ -249,12 +256,12 @@ impl World {
         }
     }
 
-    /// The time on node `n`.
+    /// Returns the current time on node `n`.
     pub fn now(&self, n: usize) -> Now {
         now(self.wall, self.nodes[n].machine.mono)
     }
 
-    /// The policy in force on node `n`.
+    /// Returns the active policy of node `n`.
     pub fn policy<'a>(&self, setup: &'a Setup, n: usize) -> &'a Policy {
         &setup.policies[n][self.policy]
     }
@@ -269,12 +276,13 @@ impl World {
         &mut self.node(n).machine
     }
 
-    /// Whether `n` holds a slot of its own (not one that an admin took for it).
+    /// Returns whether node `n` holds a slot that it acquired itself, as opposed to one that an
+    /// admin took for it.
     pub fn holds(&self, n: usize) -> bool {
         self.slots.holder(&name(n)).is_some_and(|holder| !holder.nonce.is_empty())
     }
 
-    /// A number that is the same for worlds that differ only in which node is which.
+    /// Returns a hash that is equal for worlds that differ only in the order of their nodes.
     pub fn fingerprint(&self) -> u64 {
         let mut nodes: Vec<u64> = (0..self.nodes.len())
             .map(|n| {

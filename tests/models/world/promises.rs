@@ -1,4 +1,4 @@
-//! The promises about all nodes together, and where it all ends.
+//! The fleet-wide invariants of the simulation, and the conditions for its final state.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use lockkeeper_core::cycle::{gate, invariants, state::Phase};
 use super::{Action, Outcomes, Setup, Violation, World, name, violation};
 
 impl World {
-    /// The promises about all nodes together.
+    /// Checks the invariants that involve the machines and the lock store, not just one agent's
+    /// state.
     pub(super) fn keeps_promises(&self, setup: &Setup) -> Outcomes<()> {
         let nodes = || (0..self.nodes.len()).map(|n| (n, &self.nodes[n].machine));
         let down: BTreeSet<String> = nodes()
@@ -43,7 +44,8 @@ impl World {
         self.bad_stops()
     }
 
-    /// A bad release is tried on as many nodes as could be down at once, unless an admin lets it go on.
+    /// Checks that a bad release reaches at most as many nodes as may be down at once, unless an
+    /// admin has intervened.
     pub(super) fn bad_stops(&self) -> Outcomes<()> {
         let tried = self.nodes.iter().filter(|node| node.machine.tried_bad).count();
         if tried > self.most as usize && !self.interfered {
@@ -53,15 +55,15 @@ impl World {
     }
 }
 
-/// Where it ends.
+/// Convergence checks.
 impl World {
     pub(super) fn failed(&self) -> Vec<usize> {
         let failed = |n: &usize| matches!(self.nodes[*n].agent.state.phase, Phase::Failed { .. });
         (0..self.nodes.len()).filter(failed).collect()
     }
 
-    /// Where nothing happens by itself any more, each node is steady, failed with the group halted, or
-    /// in the queue behind such a node or a halt.
+    /// Checks a fleet that makes no more progress: each node must be steady, failed with the group
+    /// halted, or queued behind a failed node or a halt.
     pub fn rests(&self) -> Outcomes<()> {
         let waits = self.slots.halt.is_some() || !self.failed().is_empty();
         for (n, node) in self.nodes.iter().enumerate() {
@@ -77,7 +79,8 @@ impl World {
         Ok(())
     }
 
-    /// What an admin does about a fleet that has come to rest: fix what failed, then resume.
+    /// Simulates an admin who attends to a stalled fleet: fixes the failed nodes or, if there are
+    /// none, resumes the group.
     pub fn admin_helps(&mut self, setup: &Setup) -> Outcomes<()> {
         let failed = self.failed();
         for n in &failed {
@@ -89,7 +92,8 @@ impl World {
         Ok(())
     }
 
-    /// In the end nothing is wanted, nothing is left, and every slot is free.
+    /// Checks the final state: no node has pending work or is out of service, every slot is free,
+    /// the queue is empty, and the group is not halted.
     pub fn is_quiet(&self, setup: &Setup) -> Outcomes<()> {
         for (n, node) in self.nodes.iter().enumerate() {
             let (state, machine) = (&node.agent.state, &node.machine);
@@ -106,12 +110,12 @@ impl World {
         Ok(())
     }
 
-    /// Where a node is.
+    /// Returns the name of the phase that node `n` is in.
     pub fn word(&self, n: usize) -> &'static str {
         self.nodes[n].agent.state.phase.word()
     }
 
-    /// Where the nodes are, for messages.
+    /// Lists the phases of all nodes, for failure messages.
     pub fn phases(&self) -> String {
         let nodes = self.nodes.iter().map(|node| {
             let dead = if node.agent.alive { "" } else { " (dead)" };
