@@ -1,6 +1,6 @@
-//! Alerts as a real Prometheus tells of them. Needs prometheus.
+//! Tests reading firing alerts from a real Prometheus server. Requires `prometheus`.
 
-// The tests run the real server, as an admin would; a helper that cannot go on ends its test.
+// These tests spawn the real server, and their helpers fail by panicking.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)]
 
 use std::{
@@ -36,7 +36,7 @@ groups:
 ";
 const CONFIG: &str = "global: {evaluation_interval: 100ms}\nrule_files: [rules.yml]\n";
 
-/// A server on the loopback that ends with its test.
+/// A Prometheus server on a loopback address, killed on drop.
 struct Prometheus {
     child: Child,
     url: String,
@@ -49,7 +49,8 @@ impl Prometheus {
         let at = |name: &str| dir.path().join(name);
         fs::write(at("rules.yml"), RULES).unwrap();
         fs::write(at("prometheus.yml"), CONFIG).unwrap();
-        // Free a moment ago; nobody else asks the kernel for this one.
+        // The port is free again once this listener is dropped, and is unlikely to be reused before
+        // Prometheus binds it.
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let child = Command::new("prometheus")
             .arg(format!("--config.file={}", at("prometheus.yml").display()))
@@ -75,7 +76,8 @@ impl Drop for Prometheus {
     }
 }
 
-/// What it says once its rules have been evaluated.
+/// Waits until Prometheus has evaluated its rules, and returns the sorted descriptions of the
+/// firing alerts.
 async fn settled(alerts: &Alerts) -> Vec<String> {
     let deadline = clock::since_boot() + Duration::from_secs(60);
     loop {
@@ -107,7 +109,7 @@ async fn a_server_that_is_gone_or_another_one_is_unknown() {
     let mut server = Prometheus::start();
     settled(&server.alerts(&[])).await;
     let other = Alerts { url: format!("{}/graph", server.url), ..server.alerts(&[]) };
-    assert!(matches!(firing(&other).await, Evidence::Unknown { .. }), "not its API");
+    assert!(matches!(firing(&other).await, Evidence::Unknown { .. }), "the URL is not the Prometheus API");
     server.child.kill().unwrap();
     server.child.wait().unwrap();
     let gone = firing(&server.alerts(&[])).await;

@@ -1,4 +1,5 @@
-//! Real etcd that asks for certificates and users, and the certificates to get in with.
+//! Fixture: a real etcd cluster behind TLS that can require client certificates and user
+//! authentication, and a CA that issues the certificates.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,27 +15,26 @@ use rcgen::{
 use support::etcd::{Cluster, Fence};
 use tempfile::TempDir;
 
-/// The tool that makes users and roles, as shipped.
+/// The shipped `etcd-role` script, which creates etcd users and roles.
 const ROLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/units/usr/share/lockkeeper/etcd-role");
-/// The password of etcd's root.
 pub const ROOT: &str = "root-of-the-test";
 
-/// A certificate authority with a directory for what it issues.
+/// A certificate authority that writes its certificates to a temporary directory.
 pub struct Authority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate and its key.
+/// The paths of a certificate and its private key.
 #[derive(Clone)]
 pub struct Certificates {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
 
-/// When certificates end.
+/// Expiry year of a valid certificate.
 pub const VALID: i32 = 4096;
-/// When they have ended long ago.
+/// Expiry year of an expired certificate.
 pub const EXPIRED: i32 = 2020;
 
 impl Authority {
@@ -49,17 +49,18 @@ impl Authority {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// Its own certificate.
+    /// Returns the path of the CA certificate.
     pub fn file(&self) -> PathBuf {
         self.path("ca.pem")
     }
 
-    /// A file of its directory.
+    /// Returns the path of `name` in the CA's directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Certificates for `name`, good for servers at `hosts` and for clients, up to a year.
+    /// Issues a certificate with the common name `name` that expires in `expiry_year`. It is valid
+    /// for client authentication, and for servers at `hosts`.
     pub fn issue(&self, name: &str, hosts: &[&str], until: i32) -> Certificates {
         let mut params = named(name, until);
         params.subject_alt_names =
@@ -85,18 +86,18 @@ fn named(name: &str, until: i32) -> CertificateParams {
     params
 }
 
-/// What a cluster asks of its clients.
+/// The authentication that a test cluster requires of its clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Asks {
-    /// A certificate of the CA.
+    /// Require a client certificate signed by the CA.
     pub certificate: bool,
-    /// A user with a role.
+    /// Require a user with a role.
     pub user: bool,
-    /// Tokens live for a second and not for five minutes.
+    /// Auth tokens expire after one second instead of five minutes.
     pub short_tokens: bool,
 }
 
-/// A cluster behind TLS.
+/// An etcd cluster that serves clients over TLS.
 pub struct Fenced {
     pub cluster: Cluster,
     pub ca: Authority,
@@ -117,21 +118,22 @@ impl Fenced {
         fenced
     }
 
-    /// One member that shows `certificates`.
+    /// Starts a single member that presents `certificates` as its server certificate.
     pub async fn showing(ca: Authority, certificates: &Certificates) -> Self {
         let asks = Asks::default();
         let cluster = Cluster::fenced(1, |_| fence(certificates, &ca, asks)).await;
         Self { cluster, ca, asks }
     }
 
-    /// All the certificates that are asked for.
+    /// Returns connection settings with all the credentials that the cluster requires.
     pub fn access(&self) -> Access {
         let mut access = Access {
             ca_file: Some(self.ca.file()),
             ..Access::open(&self.cluster.endpoints(), Duration::from_secs(5))
         };
         if self.asks.certificate {
-            // A name that is no user: the password is what counts.
+            // The common name is not an etcd user, so only the password can authenticate the
+            // client.
             access = with_certificates(access, &self.ca.issue("some-machine", &[], VALID));
         }
         if self.asks.user {
@@ -140,12 +142,12 @@ impl Fenced {
         access
     }
 
-    /// Where the password of a user made here is.
+    /// Returns the path of the password file that `create_user` uses for `user`.
     pub fn password_file(&self, user: &str) -> PathBuf {
         self.ca.path(&format!("{user}.password"))
     }
 
-    /// Makes a user with the shipped tool, with a password.
+    /// Creates a user with a password by running the shipped `etcd-role` script.
     pub fn make_user(&self, kind: &str, user: &str) {
         let file = self.password_file(user);
         let file = file.to_str().unwrap();
@@ -153,17 +155,17 @@ impl Fenced {
         assert!(made.status.success(), "{made:?}");
     }
 
-    /// Runs the shipped tool, as root of etcd or (empty) as nobody.
+    /// Runs `etcd-role` as etcd's root user, or without logging in if `root_password` is empty.
     pub fn role(&self, args: &[&str], root: &str) -> Output {
         let first = self.role_once(args, root);
-        // A busy etcd 3.5 was seen to deny root a question between two others that it answered. The program
-        // promises that it may be run again.
+        // Under load, etcd 3.5 has been seen to deny one of root's requests between two that
+        // succeeded. The script is safe to run again, so retry once.
         let denied =
             String::from_utf8_lossy(&first.stderr).contains("etcdserver: permission denied");
         if denied { self.role_once(args, root) } else { first }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the test's own processes")]
+    #[expect(clippy::disallowed_methods, reason = "the test runs the shipped script")]
     fn role_once(&self, args: &[&str], root: &str) -> Output {
         let mut role = Command::new(ROLE);
         role.args(args)
@@ -175,7 +177,6 @@ impl Fenced {
         role.output().unwrap()
     }
 
-    /// Turns authentication on.
     pub async fn ask_for_users(&mut self) {
         let mut client = self.cluster.client().await;
         client.user_add("root", ROOT, None).await.unwrap();
@@ -185,7 +186,7 @@ impl Fenced {
     }
 }
 
-/// The same access with another client certificate.
+/// Returns `access` with its client certificate replaced.
 pub fn with_certificates(access: Access, certificates: &Certificates) -> Access {
     Access {
         cert_file: Some(certificates.cert.clone()),
@@ -194,7 +195,7 @@ pub fn with_certificates(access: Access, certificates: &Certificates) -> Access 
     }
 }
 
-/// The same access as another user.
+/// Returns `access` with its user and password file replaced.
 pub fn with_user(access: Access, user: &str, password_file: &Path) -> Access {
     Access { user: Some(user.to_owned()), password_file: Some(password_file.to_owned()), ..access }
 }

@@ -1,7 +1,7 @@
-//! Real etcd with users, behind a door that answers as some of its releases do: what used to be told to
-//! everybody is told only to root there.
+//! Fixture: a real etcd cluster with authentication, behind a gRPC proxy that emulates the etcd
+//! releases in which status and membership calls are restricted to root.
 //!
-//! The answers are those of etcd 3.5.30. Its root goes in beside the door.
+//! The proxy's error responses are those of etcd 3.5.30. The test's root client bypasses the proxy.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -25,21 +25,24 @@ use tokio::{
 const ROOT: &str = "root-of-the-test";
 const PASSWORD: &str = "agent-of-the-test";
 
-/// What only root is told, by release.
+/// The group of etcd releases to emulate. The groups differ in which calls are restricted to root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// 3.4.42, 3.5.28 and one of 3.6: how a member is, who the members are, and all other maintenance.
+    /// 3.4.42, 3.5.28 and one 3.6 release: member status, the member list and all other maintenance
+    /// calls require root.
     Silent,
-    /// The three after each: the list of members is told again.
+    /// The next three releases of each series: ordinary users may list the members again.
     Lists,
-    /// Those after these: how a member is, too. Moving the leadership stays root's.
+    /// Later releases: ordinary users may also query member status. Transferring leadership still
+    /// requires root.
     Open,
 }
 
 impl Release {
     pub const ALL: [Self; 3] = [Self::Silent, Self::Lists, Self::Open];
 
-    /// Whether an ordinary user is refused; nobody is told anything without a name.
+    /// Returns whether `call` requires root, or `None` if the proxy does not restrict it. Every
+    /// call with a `Some` result is denied to anonymous clients.
     fn refuses(self, call: &str) -> Option<bool> {
         Some(match call {
             "/etcdserverpb.Maintenance/MoveLeader" => true,
@@ -52,7 +55,8 @@ impl Release {
     }
 }
 
-/// A cluster of which clients see no more than that.
+/// An etcd cluster that clients reach through proxies, which enforce the restrictions of an
+/// `EtcdRelease`.
 pub struct Guarded {
     pub cluster: Cluster,
     release: Release,
@@ -61,7 +65,8 @@ pub struct Guarded {
 }
 
 impl Guarded {
-    /// `size` members, and the user `agent` with the role that the manual gives a node.
+    /// Starts `size` members, and creates the user `agent` with the role that the manual recommends
+    /// for nodes.
     pub async fn start(size: u8, release: Release) -> Self {
         let args = ["--bcrypt-cost", "4"].map(str::to_owned).to_vec();
         let fence = Fence { args, door: true, ..Fence::default() };
@@ -85,20 +90,20 @@ impl Guarded {
         guarded
     }
 
-    /// Adds a learner behind a door of its own.
+    /// Adds a learner with its own proxy, and returns its index.
     pub async fn add_learner(&mut self) -> usize {
         let index = self.cluster.add_learner(true).await;
         self.open(index).await;
         index
     }
 
-    /// Kills a member; nobody opens there any more.
+    /// Kills a member and its proxy, so that connections to it are refused.
     pub fn kill(&mut self, index: usize) {
         self.doors.remove(&index);
         self.cluster.kill(index);
     }
 
-    /// How a node gets in.
+    /// Returns the connection settings of the etcd user `agent`.
     pub fn access(&self) -> Access {
         Access {
             user: Some("agent".to_owned()),
@@ -107,7 +112,7 @@ impl Guarded {
         }
     }
 
-    /// The password of `agent`.
+    /// Returns the password file of the etcd user `agent`.
     pub fn password_file(&self) -> PathBuf {
         self.dir.path().join("password")
     }
@@ -126,7 +131,7 @@ impl Guarded {
     }
 }
 
-/// Passes one connection on.
+/// Proxies one client connection to an etcd member.
 async fn serve(guest: TcpStream, member: SocketAddr, release: Release) {
     let stream = TcpStream::connect(member).await.unwrap();
     let executor = TokioExecutor::new();
@@ -160,7 +165,8 @@ async fn answer(
     let Some((code, message)) = refusal else {
         return Ok(etcd.send_request(request).await?.map(Either::Left));
     };
-    // What a member refuses to everybody, it refuses before it asks who that is.
+    // etcd returns errors that apply to all clients before it checks permissions, so such errors
+    // take precedence over the emulated denial.
     if !call.ends_with("/MoveLeader") {
         let said = etcd.send_request(request).await?;
         if said.headers().contains_key("grpc-status") {

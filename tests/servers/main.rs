@@ -8,6 +8,6 @@ mod fleetlock;
 mod lock_contract;
 mod migrate;
 
-// Helpers that several of them share.
+// etcd fixtures shared by several test modules.
 mod fenced;
 mod guarded;

@@ -1,5 +1,5 @@
-//! The files of load balancers: made of templates as confd has them, fed from real keys, judged by the
-//! real nginx and haproxy.
+//! Tests the generation of load balancer configuration from confd-style templates and etcd keys.
+//! The real nginx and haproxy validate the output.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod program;

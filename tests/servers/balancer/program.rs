@@ -1,4 +1,4 @@
-//! `rebootctl balancer` on a real etcd, with the keys that the agents write.
+//! Runs `rebootctl balancer` against a real etcd that holds the keys that agents publish.
 #![expect(clippy::disallowed_methods, reason = "runs the program")]
 
 use std::{
@@ -17,13 +17,14 @@ use support::{etcd::Cluster, wait::eventually};
 
 const TEMPLATE: &str = "{{range gets \"/service/*\"}}{{base .Key}}={{.Value}}\n{{end}}";
 
-/// A confdir with one resource, whose commands leave their traces.
+/// An etcd cluster and a confdir with one resource, whose check and reload commands record their
+/// calls in files.
 struct Bench {
     cluster: Cluster,
     dir: tempfile::TempDir,
 }
 
-/// It dies with this value.
+/// A `rebootctl balancer` process, killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -67,7 +68,7 @@ impl Bench {
         self.read("reloads").lines().count()
     }
 
-    /// As an agent does.
+    /// Publishes a node record with the given service state, as an agent does.
     async fn publish(&self, node: &str, service: &str) {
         let access = Access {
             endpoints: self.cluster.endpoints(),
@@ -84,7 +85,7 @@ impl Bench {
             report: None,
             address: None,
         };
-        eventually("it is published", || async { store.publish(node, &record).await.ok() }).await;
+        eventually("the record is published", || async { store.publish(node, &record).await.ok() }).await;
     }
 
     fn command(&self) -> Command {
@@ -106,14 +107,14 @@ impl Bench {
     }
 
     async fn shows(&self, text: &str) {
-        eventually(&format!("{text:?} is made and read"), || async {
+        eventually(&format!("{text:?} is written and reloaded"), || async {
             (self.read("list") == text && !self.at(".list.unread").exists()).then_some(())
         })
         .await;
     }
 
     async fn says(&self, text: &str) {
-        let what = format!("the log says {text:?}");
+        let what = format!("the log contains {text:?}");
         eventually(&what, || async { self.read("log").contains(text).then_some(()) }).await;
     }
 }
@@ -130,7 +131,7 @@ async fn a_file_follows_the_nodes_and_its_program_is_told_of_each_change() {
     let _running = bench.start();
     bench.shows("a=in-service\nb=in-service\n").await;
     assert_eq!(fs::metadata(bench.at("list")).unwrap().permissions().mode() & 0o777, 0o640);
-    assert_eq!(bench.read("checked"), bench.read("list"), "what was checked is what is there");
+    assert_eq!(bench.read("checked"), bench.read("list"), "the checked file is the one installed");
     bench.publish("b", "draining").await;
     bench.shows("a=in-service\nb=draining\n").await;
     bench.publish("b", "in-service").await;
@@ -168,13 +169,13 @@ async fn another_member_is_watched_when_one_is_gone() {
     bench.publish("a", "in-service").await;
     let _running = bench.start();
     bench.shows("a=in-service\n").await;
-    // The first is the one it watches.
+    // The balancer watches the first endpoint.
     bench.cluster.kill(0);
     bench.publish("a", "draining").await;
     bench.shows("a=draining\n").await;
 }
 
-/// Its connection stays, and nothing comes over it any more.
+/// A frozen etcd member keeps its connections open but sends nothing.
 #[tokio::test]
 async fn another_member_is_watched_when_one_is_frozen() {
     let bench = Bench::new(3).await;
@@ -196,7 +197,8 @@ async fn a_file_that_was_not_read_yet_is_read_after_a_crash_and_after_a_failure(
     assert_eq!(failed.status.code(), Some(1));
     assert!(said(&failed).contains("reload_cmd failed"), "{}", said(&failed));
     assert_eq!(bench.read("list"), "a=in-service\n");
-    // As after a crash: the file is as it should be, and nobody has read it.
+    // The state now matches a crash: the file is up to date, but the load balancer has not reloaded
+    // it.
     fs::remove_file(bench.at("broken")).unwrap();
     let done = bench.once(&[]);
     assert!(
@@ -206,7 +208,7 @@ async fn a_file_that_was_not_read_yet_is_read_after_a_crash_and_after_a_failure(
     );
     assert_eq!(bench.reloads(), 2);
     assert!(bench.once(&[]).status.success());
-    assert_eq!(bench.reloads(), 2, "nothing has changed");
+    assert_eq!(bench.reloads(), 2, "no reload without a change");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The shipped resources, as the real nginx and haproxy see what is made of them.
+//! Renders the shipped confd resources, and validates the output with the real nginx and haproxy.
 
 use std::{
     fs,
@@ -9,7 +9,8 @@ use lockkeeper_config::confd::{Resource, load};
 use lockkeeper_core::template::Keys;
 use lockkeeper_rebootctl::confd::{Delivered, deliver};
 
-/// A copy of what is shipped, which writes into its own folder and reloads nothing.
+/// A copy of the shipped resources that writes to a temporary directory, and logs reloads instead
+/// of performing them.
 struct Bench {
     dir: tempfile::TempDir,
     resources: Vec<Resource>,

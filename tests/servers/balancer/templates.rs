@@ -1,4 +1,5 @@
-//! Templates: what is known is done as Go and confd do it, all else is an error with its line.
+//! Tests the template engine: supported constructs behave as in Go and confd, and anything else is
+//! an error with a line number.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ fn render(template: &str) -> Result<String, String> {
     made.map_err(|error| error.to_string())
 }
 
-/// Most were rendered by Go's text/template and confd's functions, too, and came out like this.
+/// Templates and their expected output. Most were verified against Go's text/template with confd's
+/// functions.
 const AS_GO_DOES: &[(&str, &str)] = &[
     ("plain { text }", "plain { text }"),
     ("a {{/* nothing */}} b", "a  b"),
@@ -148,7 +150,7 @@ fn a_check_command_is_told_the_file() {
     assert!(made("x {{.dest}}").is_err());
 }
 
-/// No text has the interpreter panic, or go on for ever.
+/// No input may make the template interpreter panic or loop forever.
 #[test]
 fn odd_templates_are_refused_quietly() {
     let whole = AS_GO_DOES.iter().map(|(template, _)| *template).collect::<Vec<_>>().join("\n");

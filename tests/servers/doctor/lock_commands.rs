@@ -1,4 +1,5 @@
-//! `halt`, `resume`, `lock` and `unlock` through a real agent, and how text from the store is printed.
+//! Tests `halt`, `resume`, `lock` and `unlock` through a real agent, and the escaping of text from
+//! the lock store in `rebootctl` output.
 
 use jiff::Timestamp;
 use lockkeeper_core::{
@@ -26,7 +27,7 @@ impl Member {
             cluster.endpoints()
         ));
         let member = Self { _agent: machine.agent(), machine };
-        eventually("the agent answers", || async {
+        eventually("the agent responds", || async {
             (member.run("status").await.0 == 0).then_some(())
         })
         .await;

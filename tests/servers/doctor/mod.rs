@@ -1,4 +1,4 @@
-//! `rebootctl doctor` and the lock's commands as they are called, on real etcd.
+//! Runs `rebootctl doctor` and the lock commands as processes against a real etcd.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod lock_commands;
@@ -23,7 +23,7 @@ use crate::guarded::{Guarded, Release};
 
 const PREFIX: &str = "/lockkeeper/v1";
 
-/// What one call said.
+/// The exit code and JSON output of one `rebootctl doctor` run.
 struct Said {
     code: i32,
     document: Value,
@@ -51,7 +51,7 @@ async fn rebootctl(arguments: &[&str]) -> (i32, String) {
     run(program().args(arguments)).await
 }
 
-#[expect(clippy::disallowed_methods, reason = "runs the program as a person does")]
+#[expect(clippy::disallowed_methods, reason = "runs the real binary")]
 fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_rebootctl"))
 }
@@ -74,7 +74,7 @@ fn said((code, text): (i32, String)) -> Said {
     Said { code, document }
 }
 
-/// Until it finds this.
+/// Runs `doctor` repeatedly until it reports the finding `code`.
 async fn finds(endpoints: &[String], code: &str) -> Said {
     eventually(&format!("doctor finds {code}"), || async {
         Some(doctor(endpoints).await).filter(|said| said.codes().contains(&code))
@@ -82,7 +82,7 @@ async fn finds(endpoints: &[String], code: &str) -> Said {
     .await
 }
 
-/// Until it finds just these.
+/// Runs `doctor` repeatedly until it reports exactly the findings `codes`.
 async fn finds_just(endpoints: &[String], codes: &[&str]) -> Said {
     eventually(&format!("doctor finds {codes:?} and no more"), || async {
         Some(doctor(endpoints).await).filter(|said| said.codes() == codes)
@@ -113,18 +113,19 @@ fn record(name: &str, phase: &str) -> NodeRecord {
     }
 }
 
-/// The node's agent runs until this store is dropped.
+/// Publishes a node's record and waits for its heartbeat. The heartbeat continues until the
+/// returned store is dropped.
 async fn lives(cluster: &Cluster, node: &str, record: &NodeRecord) -> SlotStore {
     let agent = store(cluster);
     agent.publish(node, record).await.unwrap();
-    eventually(&format!("{node} is heard"), || async {
+    eventually(&format!("{node} has a heartbeat"), || async {
         agent.alive().await.unwrap().contains(node).then_some(())
     })
     .await;
     agent
 }
 
-/// The node has told of itself, and its agent is heard no more.
+/// Publishes a node's record and removes its heartbeat, as if its agent had died.
 async fn died(cluster: &Cluster, node: &str, record: &NodeRecord) {
     drop(lives(cluster, node, record).await);
     let key = format!("{PREFIX}/alive/{node}");
@@ -155,7 +156,7 @@ async fn a_dead_member_is_named_with_what_removes_and_replaces_it() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);
     cluster.ready().await;
-    // The others may be electing a leader still.
+    // The surviving members may still be electing a leader.
     let said = finds_just(&cluster.endpoints(), &["member-silent", "lock-well"]).await;
     assert_eq!(said.code, 6);
     let (text, commands) = said.finding("member-silent");
@@ -166,7 +167,7 @@ async fn a_dead_member_is_named_with_what_removes_and_replaces_it() {
     let peer = format!("http://{}:2380", cluster.address(2));
     let add = format!("{etcdctl} member add m2 --learner --peer-urls={peer} ");
     assert!(commands[2].starts_with(&add), "{commands:?}");
-    // What it prints does fix it.
+    // Check that the suggested `member remove` fixes the problem.
     let mut client = cluster.client().await;
     client.member_remove(u64::from_str_radix(id, 16).unwrap()).await.unwrap();
     let said = finds(&cluster.endpoints()[..2], "two-members").await;
@@ -178,8 +179,8 @@ async fn a_lost_quorum_is_told_by_the_survivor_and_recovered_as_it_says() {
     let mut cluster = Cluster::start(3).await;
     locked(&cluster, &holder("a", "web-1", "n")).await;
     let agent = lives(&cluster, "a", &record("web-1", "applying")).await;
-    // A member that is forced to go on alone forgets what it does not know to be committed, and it
-    // learns that of an entry with the next one.
+    // A member restarted with `--force-new-cluster` drops entries that it does not know to be
+    // committed. It learns of a commit only with the next entry, so write a few more.
     let mut survivor = etcd_client::Client::connect([&cluster.endpoints()[0]], None).await.unwrap();
     for _ in 0..3 {
         survivor.put("any", "", None).await.unwrap();
@@ -209,7 +210,7 @@ async fn a_lost_quorum_is_told_by_the_survivor_and_recovered_as_it_says() {
     assert!(views["default"].slots.held_by("a", "n"), "the slot is still held");
 }
 
-/// As the user that a node is.
+/// Runs `doctor` as the unprivileged etcd user that nodes use.
 async fn doctor_as_agent(guarded: &Guarded) -> Said {
     let (endpoints, password) = (guarded.cluster.endpoints(), guarded.password_file());
     let mut arguments = vec!["doctor", "--json", "--user", "agent", "--password-file"];
@@ -226,7 +227,7 @@ async fn an_etcd_that_tells_only_its_root_how_it_is_is_called_good_and_what_is_n
         (Release::Open, None),
     ] {
         let guarded = Guarded::start(3, release).await;
-        let said = eventually("it is called good", || async {
+        let said = eventually("doctor reports etcd as healthy", || async {
             Some(doctor_as_agent(&guarded).await).filter(|said| said.codes().contains(&"etcd-well"))
         })
         .await;
@@ -247,7 +248,7 @@ async fn who_has_to_log_in_is_told_of_a_lost_quorum_though_that_takes_one() {
     let mut guarded = Guarded::start(3, Release::Lists).await;
     guarded.kill(1);
     guarded.kill(2);
-    let said = eventually("the quorum is called lost", || async {
+    let said = eventually("doctor reports the lost quorum", || async {
         Some(doctor_as_agent(&guarded).await).filter(|said| said.codes().contains(&"quorum-lost"))
     })
     .await;
@@ -349,7 +350,7 @@ async fn a_client_of_the_hub_is_a_ghost_only_when_it_is_late() {
     assert_eq!((said.code, said.codes()), (0, vec!["one-member", "etcd-well", "lock-well"]));
     client.publish("a", &record("web-1", "failed")).await.unwrap();
     doctor(&cluster.endpoints()).await.finding("holder-failed");
-    // This one has no agent, and took its slot in 1970.
+    // This FleetLock client has no agent, and acquired its slot in 1970.
     let late = holder("b", "web-2", lockkeeper_lock::fleetlock::wire::NONCE);
     store(&cluster).acquire(&["db".to_owned()], &late, |_| {}).await.unwrap();
     assert!(doctor(&cluster.endpoints()).await.finding("holder-ghost").0.starts_with("web-2 (b)"));
@@ -413,7 +414,7 @@ async fn halts_hand_locks_and_unreadable_locks_of_every_group_are_told() {
     assert!(text.contains("group odd") && text.contains("newer lockkeeper"), "{text}");
 }
 
-/// A machine: a configuration, and a bus on which timedated is started when it is called.
+/// A simulated machine: a configuration root, and a private D-Bus that starts timedated on demand.
 struct Machine {
     root: TempDir,
     bus: Bus,
@@ -436,7 +437,7 @@ impl Machine {
         said(run(&mut call).await)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the agent of a machine of the test's own")]
+    #[expect(clippy::disallowed_methods, reason = "runs the real agent for a simulated machine")]
     fn agent(&self) -> Child {
         let mut agent = Command::new(env!("CARGO_BIN_EXE_lockkeeperd"));
         agent.env("DBUS_SYSTEM_BUS_ADDRESS", self.bus.address()).env_remove("NOTIFY_SOCKET");
@@ -458,11 +459,12 @@ async fn a_node_examines_the_lock_of_its_own_configuration() {
     let (_, commands) = without.finding("agent-silent");
     assert_eq!(commands[2], "systemctl enable --now lockkeeperd");
     let _agent = machine.agent();
-    let said = eventually("the agent answers", || async {
+    let said = eventually("the agent responds", || async {
         Some(machine.doctor().await).filter(|said| !said.codes().contains(&"agent-silent"))
     })
     .await;
-    // Whether the clock is right depends on where this test runs; that it can be told does not.
+    // Whether the clock is synchronized depends on the test host, but `doctor` must always be able
+    // to find out.
     assert_eq!(said.code, 0, "{:?}", said.findings());
     assert!(!said.codes().contains(&"clock-unknown"), "{:?}", said.findings());
     for code in ["one-member", "etcd-well", "lock-well"] {

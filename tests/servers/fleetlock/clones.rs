@@ -1,4 +1,5 @@
-//! Two machines with one id, as a template makes them whose machine-id was not emptied.
+//! Tests two machines with the same node id, as happens when they are cloned from a template whose
+//! machine-id was not cleared.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ fn groups() -> Vec<String> {
     vec!["g".to_owned()]
 }
 
-/// An installation of that id.
+/// Returns the claim of the clone `name`, which has the shared id and its own nonce.
 fn claim(name: &str) -> Holder {
     Holder { name: name.to_owned(), nonce: format!("nonce-of-{name}"), ..claims::holder(ID) }
 }
@@ -37,22 +38,23 @@ async fn release(agent: &SlotStore, name: &str) {
     agent.release(&groups(), ID, &nonce, Duration::ZERO).await.unwrap();
 }
 
-/// The one comes after the other, whatever the other does meanwhile.
+/// Asserts that the second clone gets the slot only after the first has released it, whatever
+/// requests the second sends meanwhile.
 async fn never_together(behind: SlotStore) {
     let url = serve(behind.clone(), RULES).await;
     let (one, other) = (client(&url), client(&url));
     acquire(&one, "web-a").await.unwrap();
-    acquire(&one, "web-a").await.expect("asking again is no second machine");
+    acquire(&one, "web-a").await.expect("a repeated request is not treated as a duplicate");
     let refused = acquire(&other, "web-b").await.unwrap_err();
     let StoreError::Refused(Refusal::DuplicateNode { node, name }) = refused else {
         panic!("{refused}")
     };
     assert_eq!((node.as_str(), name.as_str()), (ID, "web-a"));
-    // As an agent does that was refused.
+    // Clean up as an agent does after a refusal.
     other.leave(&groups(), ID, &claim("web-b").nonce).await.unwrap();
     release(&other, "web-b").await;
     let held = behind.view(&groups()).await.unwrap().remove("g").unwrap().slots;
-    assert_eq!(held.holder(ID).map(|h| h.name.as_str()), Some("web-a"), "it is still there");
+    assert_eq!(held.holder(ID).map(|h| h.name.as_str()), Some("web-a"), "the first clone still holds the slot");
     assert!(acquire(&other, "web-b").await.is_err());
     release(&one, "web-a").await;
     acquire(&other, "web-b").await.unwrap();
@@ -79,15 +81,15 @@ async fn a_client_that_does_not_say_which_installation_it_is_is_known_by_its_id_
         lockkeeper_hub::database::open(&dir.path().join("s.redb"), RULES.ticket_ttl).unwrap();
     let url = serve(SlotStore::Local(database), RULES).await;
     let agent = client(&url);
-    // An agent that was updated while it held the slot.
+    // Simulate an agent that was upgraded while it held the slot.
     assert_eq!(lock(&url, ID, "g").await.status, 200);
     acquire(&agent, "web-a").await.unwrap();
     release(&agent, "web-a").await;
-    assert_eq!(lock(&url, "next", "g").await.status, 200, "it was given back");
+    assert_eq!(lock(&url, "next", "g").await.status, 200, "the slot was released");
     assert_eq!(unlock(&url, "next", "g").await.status, 200);
-    // One that was replaced by an older one, and an admin with curl.
+    // Simulate an agent that was downgraded while it held the slot, or an administrator using curl.
     acquire(&agent, "web-a").await.unwrap();
     assert_eq!(lock(&url, ID, "g").await.status, 200);
     assert_eq!(unlock(&url, ID, "g").await.status, 200);
-    assert_eq!(lock(&url, "next", "g").await.status, 200, "it was given back");
+    assert_eq!(lock(&url, "next", "g").await.status, 200, "the slot was released");
 }

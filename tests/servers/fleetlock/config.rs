@@ -1,4 +1,4 @@
-//! The hub's configuration file.
+//! Tests the hub's configuration file: defaults, the shipped example and error messages.
 
 use std::{path::Path, time::Duration};
 
@@ -25,7 +25,7 @@ fn without_a_file_or_with_the_shipped_one_the_built_in_values_count() {
     assert_eq!(hub::load(Path::new("/nowhere/hub.toml")).unwrap(), Hub::default());
     assert_eq!(load(&shipped()).unwrap(), Hub::default());
     assert!(Hub::default().listen.ip().is_loopback());
-    // Zincati asks every 300 s and up to a tenth more.
+    // Zincati polls every 300 s, plus up to 10% jitter.
     assert!(Hub::default().ticket_ttl >= Duration::from_secs(2 * 330));
 }
 

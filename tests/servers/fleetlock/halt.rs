@@ -1,5 +1,5 @@
-//! A group that is halted: by our hub for everybody, and elsewhere by the slot that the failed machine
-//! keeps.
+//! Tests halting a group over FleetLock. The hub halts the group for all clients; with a
+//! third-party server, the failed machine keeps its slot instead.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn halt(by: &str, for_secs: Option<u64>) -> Change {
         by: by.to_owned(),
         since: Timestamp::UNIX_EPOCH,
         release: None,
-        // By a clock that is wrong: the hub's counts.
+        // Simulate a wrong client clock: the hub must use its own.
         expires: for_secs.map(|_| Timestamp::MAX),
     };
     let reason = halt.reason.clone();
@@ -62,7 +62,7 @@ async fn any_machine_halts_the_group_all_see_it_and_any_resumes_it() {
     let url = serve(store, RULES).await;
     let (failed, other) = (client(&url), client(&url));
     assert_eq!(lock(&url, "a", "g").await.status, 200);
-    assert!(seen(&other).await.slots.holder("a").is_some(), "who holds a slot can be seen");
+    assert!(seen(&other).await.slots.holder("a").is_some(), "slot holders are visible to other clients");
     failed.halt_after_failure("g", &halt("web-a", None)).await.unwrap();
     assert_eq!(super::wire::unlock(&url, "a", "g").await.status, 200);
     let (kind, said) = lock(&url, "b", "g").await.problem();
@@ -93,7 +93,7 @@ async fn a_halt_for_a_while_ends_by_the_hubs_clock() {
     let url = serve(store, RULES).await;
     client(&url).admin("g", &halt("an admin", Some(1))).await.unwrap();
     assert_eq!(lock(&url, "a", "g").await.kind(), "failed_lock_halted");
-    eventually("it has ended", || async {
+    eventually("the halt expires", || async {
         (lock(&url, "a", "g").await.status == 200).then_some(())
     })
     .await;
@@ -148,10 +148,10 @@ async fn where_nobody_can_be_halted_a_failed_machine_keeps_its_slot_until_it_is_
     let agent =
         || SlotStore::FleetLock(FleetLockStore::new(&reach(&server.url)).noting(dir.path()));
     agent().halt_after_failure("g", &halt("web-a", None)).await.unwrap();
-    // The agent is another one after each reboot.
+    // Use a new store for each call, because the agent restarts with each reboot.
     let release = async || agent().release(&groups(), "a", "n", Duration::ZERO).await;
     let error = release().await.unwrap_err();
-    assert!(matches!(error, StoreError::Unreachable { .. }), "it is tried again: {error}");
+    assert!(matches!(error, StoreError::Unreachable { .. }), "the error must be retryable: {error}");
     let error = error.to_string();
     assert!(error.contains("web.service does not start"), "{error}");
     assert!(error.contains("`rebootctl resume` on this machine"), "{error}");
@@ -161,7 +161,7 @@ async fn where_nobody_can_be_halted_a_failed_machine_keeps_its_slot_until_it_is_
     let asked = server.asked();
     let given_back = |text: &&String| text.starts_with("POST /base/v1/steady-state ");
     assert_eq!(asked.iter().filter(given_back).count(), 1);
-    assert!(asked.last().is_some_and(|last| given_back(&last)), "only once it was resumed");
+    assert!(asked.last().is_some_and(|last| given_back(&last)), "the slot is released only after the resume");
 }
 
 #[tokio::test]
@@ -177,12 +177,12 @@ async fn a_slot_that_was_kept_for_want_of_a_halt_becomes_one_when_the_hub_has_le
     agent(&url).release(&groups(), "a", "n", Duration::ZERO).await.unwrap();
     assert_eq!(lock(&url, "b", "g").await.kind(), "failed_lock_halted");
     client(&url).admin("g", &change(AdminOp::Resume)).await.unwrap();
-    assert_eq!(lock(&url, "b", "g").await.status, 200, "and it is not halted again");
+    assert_eq!(lock(&url, "b", "g").await.status, 200, "the group is not halted again");
 }
 
 #[tokio::test]
 async fn an_admin_who_cannot_halt_anybody_is_told_so_and_what_does_it() {
-    // airlock's way to say 404, and a web server that says yes to everything.
+    // airlock's 404 response, and a web server that returns 200 for every request.
     for answer in [PAGE.to_owned(), ok("<html>welcome</html>")] {
         let server = Replay::of([answer.clone(), answer]).await;
         let dir = tempfile::tempdir().unwrap();
@@ -196,6 +196,6 @@ async fn an_admin_who_cannot_halt_anybody_is_told_so_and_what_does_it() {
         );
         assert!(error.to_string().contains(&by_hand), "{error}");
         assert!(agent.admin("g", &change(AdminOp::Resume)).await.is_err(), "nothing to resume");
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "this machine keeps nothing");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "no retained slot is recorded");
     }
 }

@@ -1,5 +1,5 @@
-//! FleetLock as it is on the wire: what the hub takes and refuses, and what its client makes of the
-//! answers of other servers.
+//! Tests the FleetLock protocol over HTTP: which requests the hub accepts and rejects, and how the
+//! client handles the responses of third-party servers.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

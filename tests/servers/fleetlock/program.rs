@@ -1,4 +1,4 @@
-//! The program itself.
+//! Runs the `lockkeeper-hub` binary to test startup, shutdown, reloads and storage failures.
 #![expect(clippy::disallowed_methods, reason = "runs the program")]
 
 use std::{
@@ -14,7 +14,8 @@ use super::wire::{HEADER, ask, body, connect, host, lock, once, request, unlock}
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
 
-/// A running hub with the URLs of its lock and its page; it dies with this value.
+/// A `lockkeeper-hub` process, the URL of its lock and the URL of its fleet page. The process is
+/// killed on drop.
 pub struct Running(Child, pub String, pub String);
 
 impl Drop for Running {
@@ -34,9 +35,10 @@ pub fn start(config: &Path) -> Running {
     try_start(config).unwrap()
 }
 
-/// The hub, or its log if it exits instead of serving.
+/// Starts the hub. Returns its log as the error if it exits instead of serving.
 fn try_start(config: &Path) -> Result<Running, String> {
-    // A file that may not grow is an error here, and no signal that ends the program.
+    // Ignore SIGXFSZ, so that exceeding the file size limit fails the write instead of killing the
+    // hub.
     let mut child = Command::new("/bin/sh")
         .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", PROGRAM])
         .arg("--config")
@@ -53,7 +55,7 @@ fn try_start(config: &Path) -> Result<Running, String> {
         page.extend(line.split_once("serving the page at ").map(|(_, at)| format!("http://{at}")));
         line.split_once("serving FleetLock at ").map(|(_, at)| format!("http://{at}"))
     });
-    // Somebody has to read on, or the program would wait.
+    // Keep draining stderr, or the hub would block on a full pipe.
     std::thread::spawn(move || lines.for_each(drop));
     let hub = Running(child, url.unwrap_or_default(), page);
     if hub.1.is_empty() { Err(log) } else { Ok(hub) }
@@ -82,10 +84,10 @@ async fn it_serves_ends_when_told_to_and_remembers() {
     let again = request("POST", "/v1/pre-reboot", HEADER, &body("a", "web"));
     assert_eq!(ask(&mut kept, &again).await.status, 200);
     kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
-    assert!(hub.0.wait().unwrap().success(), "an idle connection does not hold it up");
+    assert!(hub.0.wait().unwrap().success(), "an idle connection does not block shutdown");
     assert!(tokio::net::TcpStream::connect(host(&hub.1)).await.is_err());
     let hub = start(&config);
-    assert_eq!(lock(&hub.1, "a", "web").await.status, 200, "it holds it still");
+    assert_eq!(lock(&hub.1, "a", "web").await.status, 200, "a still holds its slot");
     assert_eq!(
         lock(&hub.1, "d", "web").await.problem().1,
         "all 2 slot(s) are taken, by a, b; 1 node is before you"
@@ -95,7 +97,7 @@ async fn it_serves_ends_when_told_to_and_remembers() {
     assert_eq!(lock(&hub.1, "c", "web").await.status, 200);
 }
 
-/// How far files may grow for this process: a full disk, and room again.
+/// Simulates a full disk by setting the hub's file size limit to zero, or lifts the limit again.
 fn may_write(hub: &Running, room: bool) {
     let pid = Pid::from_child(&hub.0);
     let maximum = getrlimit(Resource::Fsize).maximum;
@@ -112,10 +114,10 @@ async fn a_disk_that_was_full_is_told_and_the_hub_goes_on_when_there_is_room() {
     may_write(&hub, false);
     assert_eq!(unlock(&hub.1, "a", "g").await.kind(), "store_unreachable");
     assert_eq!(lock(&hub.1, "b", "g").await.status, 503);
-    assert_eq!(health().await, 503, "a monitor sees it");
+    assert_eq!(health().await, 503, "the health endpoint reports the failure");
     may_write(&hub, true);
     assert_eq!(health().await, 200);
-    assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "a has its slot still");
+    assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "a still holds its slot");
     assert_eq!(unlock(&hub.1, "a", "g").await.status, 200);
     assert_eq!(lock(&hub.1, "b", "g").await.status, 200);
 }
@@ -144,7 +146,8 @@ async fn a_damaged_store_is_named_with_what_to_do() {
     }
 }
 
-/// Rewrites the store's last commit in one phase, as version 0.1 commits. Returns the file as a crash leaves it.
+/// Rewrites the store's last commit as a one-phase commit, as version 0.1 does. Returns the file's
+/// contents as a crash would leave them.
 fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
     use redb::ReadableTable as _;
     let groups = redb::TableDefinition::<&str, &[u8]>::new("groups");
@@ -159,7 +162,7 @@ fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
     std::fs::read(file).unwrap()
 }
 
-/// Whether the hub starts. If it does not, it must have named the damage.
+/// Starts the hub, or returns `None` after asserting that the hub reported a corrupt store.
 fn starts(config: &Path) -> Option<Running> {
     try_start(config)
         .inspect_err(|log| assert!(log.contains("it is damaged. Put back a copy"), "{log}"))
@@ -182,7 +185,7 @@ async fn a_store_with_a_zeroed_page_is_refused_untouched_or_still_knows_its_hold
     {
         std::fs::write(&file, &whole).unwrap();
         assert_eq!(lock(&start(&config).1, "b", "g").await.status, 423, "{state}");
-        // Only the pages of our tables: most of the file is unused.
+        // Corrupt only the pages that hold the hub's tables, because most of the file is unused.
         let has = |page: &[u8], word: &[u8]| page.windows(word.len()).any(|found| found == word);
         let of_tables = |(_, page): &(usize, &[u8])| has(page, b"groups") || has(page, b"holders");
         let mut refused = 0;
@@ -236,7 +239,7 @@ async fn a_reload_takes_new_tokens_and_keeps_the_old_ones_when_the_file_is_bad()
     assert!(admits("the-first-token-1").await);
     std::fs::write(&tokens, "the-second-token-2\n").unwrap();
     hub.reload();
-    eventually("the new token is known", || async {
+    eventually("the new token is accepted", || async {
         admits("the-second-token-2").await.then_some(())
     })
     .await;

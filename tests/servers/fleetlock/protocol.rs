@@ -1,4 +1,4 @@
-//! What the hub takes, and what it refuses with which words.
+//! Tests which FleetLock requests the hub accepts, and the errors with which it rejects the others.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::wire::{self, Answer, HEADER, ask, body, connect, lock, once, request, unlock};
 
-/// A hub over a database; what is behind it; its URL.
+/// Starts a hub on an embedded database. Returns the database's directory, the store and the hub's
+/// URL.
 async fn hub() -> (TempDir, SlotStore, String) {
     let dir = tempfile::tempdir().unwrap();
     let database =
@@ -105,7 +106,7 @@ async fn a_slot_that_an_admin_took_for_an_id_is_not_its_own() {
     assert_eq!(kind, "failed_lock_queued");
     assert_eq!(value, "an admin has taken a slot for this id: new disk");
     assert_eq!(unlock(&url, "a", "g").await.status, 200);
-    assert_eq!(holders(&store).await, ["a"], "nor its own to give back");
+    assert_eq!(holders(&store).await, ["a"], "the client cannot release a manual lock");
     change(&store, AdminOp::Unlock("a".to_owned())).await;
     assert_eq!(lock(&url, "a", "g").await.status, 200);
 }
@@ -123,7 +124,7 @@ async fn who_asked_once_and_is_gone_until_tomorrow_does_not_keep_a_free_slot_fro
         assert_eq!(lock(&url, nightly, "g").await.status, 423);
     }
     assert_eq!(unlock(&url, "m0", "g").await.status, 200);
-    eventually("the next one that asks has it", || async {
+    eventually("the next polling client gets the slot", || async {
         (lock(&url, "m3", "g").await.status == 200).then_some(())
     })
     .await;
@@ -142,7 +143,7 @@ async fn any_content_type_and_any_more_fields_are_taken() {
         let head = format!("{kind}{HEADER}");
         assert_eq!(once(&url, &request("POST", "/v1/pre-reboot", &head, text)).await.status, 200);
     }
-    // Chunked, as some libraries send what they stream.
+    // Some HTTP libraries send streamed bodies with chunked encoding.
     let text = format!(
         "POST /v1/steady-state HTTP/1.1\r\nHost: lock\r\nFleet-Lock-Protocol: true\r\n\
          Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{}\r\n0\r\n\r\n",
@@ -152,7 +153,7 @@ async fn any_content_type_and_any_more_fields_are_taken() {
     assert_eq!(once(&url, &text).await.status, 200);
 }
 
-/// What Zincati 0.0.32 sends: pretty-printed JSON, neither content type nor user agent.
+/// Zincati 0.0.32 sends pretty-printed JSON, with neither a content type nor a user agent.
 #[tokio::test]
 async fn zincatis_own_request_is_taken() {
     let (_dir, store, url) = hub().await;
@@ -205,7 +206,7 @@ async fn whatever_is_not_the_protocol_is_refused_and_takes_no_slot() {
         assert_eq!((answer.status, answer.kind().as_str()), (status, kind), "{text}");
     }
     assert_eq!(once(&url, &at("GET", "/v1/pre-reboot")).await.header("allow"), Some("POST"));
-    assert!(store.groups().await.unwrap().is_empty(), "nobody has a slot, and nobody waits");
+    assert!(store.groups().await.unwrap().is_empty(), "no client holds a slot or is queued");
 }
 
 #[tokio::test]
@@ -251,12 +252,12 @@ async fn who_dawdles_is_cut_off_and_holds_nobody_up() {
     let text = request("POST", "/v1/pre-reboot", HEADER, &body("a", "g"));
     let answer = ask(&mut slow_body, &text[..text.len() - 1]).await;
     assert_eq!((answer.status, answer.kind().as_str()), (408, "slow_body"));
-    // Both places are taken by connections that never ask for anything.
+    // Fill the connection limit with two connections that never complete a request.
     let mut idle = [connect(&url).await, connect(&url).await];
     idle[0].write_all(b"POST /v1/pre-re").await.unwrap();
     assert_eq!(lock(&url, "b", "g").await.status, 200);
     for stream in &mut idle {
-        within("the idle are hung up on", stream.read_to_end(&mut Vec::new())).await.unwrap();
+        within("the hub closes idle connections", stream.read_to_end(&mut Vec::new())).await.unwrap();
     }
     assert_eq!(holders(&store).await, ["b"]);
 }
@@ -284,7 +285,8 @@ async fn a_client_that_hangs_up_in_the_middle_has_been_served_all_the_same() {
     let text = request("POST", "/v1/pre-reboot", HEADER, &body("a", "g"));
     stream.write_all(text.as_bytes()).await.unwrap();
     drop(stream);
-    // Whatever became of it, the next request of this client comes after it.
+    // Whether or not the abandoned lock request succeeded, the hub handles this client's unlock
+    // after it.
     assert_eq!(unlock(&url, "a", "g").await.status, 200);
     assert!(holders(&store).await.is_empty());
 }

@@ -1,4 +1,4 @@
-//! Tokens and certificates, from both sides.
+//! Tests bearer tokens and TLS certificates, in both the hub and the FleetLock client.
 
 use std::{
     path::{Path, PathBuf},
@@ -25,7 +25,7 @@ use super::{
 
 const TOKEN: &str = "correct-horse-battery-staple";
 
-/// A directory with secrets in it.
+/// A temporary directory for tokens, certificates and keys.
 struct Safe(TempDir);
 
 impl Safe {
@@ -39,7 +39,7 @@ impl Safe {
         path
     }
 
-    /// An authority, with a certificate for a server and one for a client.
+    /// Creates a CA, and issues one server certificate and one client certificate.
     fn authority(&self, name: &str) -> Authority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -101,13 +101,14 @@ async fn with_tokens_only_who_shows_one_is_served() {
         let text = request("POST", "/v1/steady-state", &head, &body("a", "g"));
         assert_eq!(once(&url, &text).await.status, status, "{token}");
     }
-    // Health tells nothing, and needs no token.
+    // The health endpoint reveals nothing, so it needs no token.
     assert_eq!(once(&url, "GET /healthz HTTP/1.1\r\nHost: lock\r\n\r\n").await.status, 200);
 
     let own = safe.put("own", &format!("{TOKEN}\n"));
     let server = Server { token_file: Some(own.clone()), ..reach(&url) };
     release(&server).await.unwrap();
-    // The hub's file as it is while the token is being changed: the newest comes last.
+    // During token rotation the client may be given a copy of the hub's file, in which the newest
+    // token comes last.
     std::fs::write(&own, format!("an-old-one-that-is-void\n{TOKEN}\n")).unwrap();
     release(&server).await.unwrap();
     std::fs::write(&own, "an-old-one-that-is-void").unwrap();
@@ -130,7 +131,7 @@ async fn a_server_is_believed_only_with_a_certificate_of_the_authority() {
     let error = release(&reach(&url)).await.unwrap_err();
     assert!(error.to_string().contains("its certificate is not accepted"), "{error}");
     let plain = Server { url: url.replace("https", "http"), ..with(&ours.ca_file) };
-    assert!(release(&plain).await.is_err(), "not without TLS");
+    assert!(release(&plain).await.is_err(), "plain HTTP must fail");
     let empty = safe.put("empty", "");
     let error = release(&with(&empty)).await.unwrap_err();
     assert!(error.to_string().ends_with(&format!("{} has no certificate", empty.display())));
@@ -152,7 +153,7 @@ async fn with_a_client_authority_only_its_clients_are_served() {
         assert!(matches!(error, StoreError::Unreachable { .. }), "{error}");
     }
     let mixed = Some((ours.client.0.clone(), other.client.1.clone()));
-    assert!(release(&with(mixed)).await.is_err(), "a key of another certificate");
+    assert!(release(&with(mixed)).await.is_err(), "the key does not match the certificate");
 }
 
 #[tokio::test]

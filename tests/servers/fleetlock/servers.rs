@@ -1,5 +1,5 @@
-//! The habits of other servers, as our client meets them: answers as they were seen from airlock and
-//! as poseidon's are written.
+//! Tests the FleetLock client against third-party servers, using responses recorded from airlock
+//! and responses written to match poseidon's.
 
 use std::{
     collections::VecDeque,
@@ -23,14 +23,14 @@ use tokio::{
     net::TcpListener,
 };
 
-/// airlock: everything else than success is text/plain, ends with a newline, and most of it is 500.
+/// airlock sends all errors as text/plain with a trailing newline, most of them with status 500.
 const AIRLOCK_FULL: &str =
     r#"{"kind":"failed_lock","value":"all 1 semaphore slots currently locked"}"#;
 const AIRLOCK_RACE: &str =
     r#"{"kind":"failed_lock","value":"conflict on semaphore detected, aborting"}"#;
 const AIRLOCK_NO_ETCD: &str = r#"{"kind":"failed_sem_init","value":"context deadline exceeded"}"#;
 const AIRLOCK_GROUP: &str = r#"{"kind":"unknown_group","value":"unknown group web"}"#;
-/// poseidon: one slot, and an unlock by somebody else is refused.
+/// poseidon has a single slot, and rejects an unlock from any client but the holder.
 const POSEIDON_HELD: &str = r#"{"kind":"lock_held","value":"reboot lease held by 4f2a"}"#;
 
 fn airlock(status: &str, body: &str) -> String {
@@ -52,13 +52,13 @@ pub fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// A server that gives these answers, one a request; what it was asked.
+/// A mock server that sends one canned response per request, and records the requests.
 pub struct Replay {
     pub url: String,
     asked: Arc<Mutex<Vec<String>>>,
 }
 
-/// Whether all of a request is there, the document in its body included.
+/// Returns whether an HTTP request has been received completely, including its JSON body.
 fn is_whole(request: &[u8]) -> bool {
     let text = str::from_utf8(request).unwrap_or_default();
     let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
@@ -103,7 +103,8 @@ fn claim() -> Holder {
     }
 }
 
-/// An acquire; what it told meanwhile: a holder's name, or the text of an error.
+/// Acquires a slot. Returns the result and the updates reported while waiting, each a holder's name
+/// or an error message.
 async fn acquire(store: &SlotStore) -> (Result<i64, StoreError>, Vec<String>) {
     let told = Mutex::new(Vec::new());
     let seen = |news: Result<lockkeeper_core::lock::semaphore::Views, StoreError>| {
@@ -132,7 +133,7 @@ async fn a_full_or_raced_airlock_is_waited_for_and_one_without_etcd_too() {
     ])
     .await;
     let (token, told) = acquire(&client(&server.url)).await;
-    assert_eq!(token.unwrap(), 0, "airlock has no tokens");
+    assert_eq!(token.unwrap(), 0, "airlock has no fencing tokens");
     let url = &server.url;
     assert_eq!(
         told,
@@ -169,7 +170,7 @@ async fn an_airlock_that_lost_a_race_has_not_taken_the_slot_back() {
     let server = Replay::of([race, ok("")]).await;
     let store = client(&server.url);
     let error = release(&store).await.unwrap_err();
-    assert!(matches!(error, StoreError::Unreachable { .. }), "called again: {error}");
+    assert!(matches!(error, StoreError::Unreachable { .. }), "the error must be retryable: {error}");
     release(&store).await.unwrap();
     assert!(server.asked()[1].starts_with("POST /base/v1/steady-state "));
 }
@@ -209,7 +210,7 @@ async fn a_server_that_looks_for_machines_by_zincatis_id_finds_ours_by_it() {
         ("/base/v1/group", "-"),
         ("/base/v1/pre-reboot", "zincatis"),
         ("/base/v1/steady-state", "zincatis"),
-        // From before the machine was known by that id.
+        // Also release any slot that was acquired before the machine switched to the Zincati id.
         ("/base/v1/steady-state", own.as_str()),
     ];
     assert_eq!(asked, expected.map(|(path, id)| (path.to_owned(), id.to_owned())));

@@ -1,4 +1,4 @@
-//! Everybody at once, over real etcd and over a database.
+//! Tests the hub under many concurrent clients, on a real etcd and on the embedded database.
 
 use std::{
     sync::{
@@ -33,7 +33,8 @@ pub fn etcd_store(endpoints: &[String]) -> SlotStore {
     ))
 }
 
-/// Each of 100 clients polls until it has had a slot, through one of `urls`.
+/// Runs `CLIENTS` concurrent clients, spread over `urls`. Each polls until it gets a slot, and then
+/// releases it.
 async fn storm(store: &SlotStore, urls: &[String]) {
     let op = AdminOp::SetMax(MAX);
     let change = Change { op, by: "an admin".to_owned(), reason: String::new() };
@@ -61,19 +62,19 @@ async fn storm(store: &SlotStore, urls: &[String]) {
                     _ => panic!("{answer:?}"),
                 }
             }
-            assert!(holding.fetch_add(1, Ordering::SeqCst) < MAX as usize, "too many hold");
+            assert!(holding.fetch_add(1, Ordering::SeqCst) < MAX as usize, "too many holders");
             tokio::task::yield_now().await;
             holding.fetch_sub(1, Ordering::SeqCst);
             assert_eq!(ask(&mut stream, &unlock).await.status, 200);
         });
     }
-    within("all have had a slot", clients.join_all()).await;
-    assert!(polls.load(Ordering::SeqCst) > CLIENTS, "somebody had to wait");
+    within("every client has held a slot", clients.join_all()).await;
+    assert!(polls.load(Ordering::SeqCst) > CLIENTS, "at least one client had to wait");
     let view = store.view(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     assert_eq!((view.slots.holders.len(), view.queue.len()), (0, 0));
     let locked = store.history("g").await.unwrap();
     let locked = locked.iter().filter(|entry| entry.what.word() == "locked").count();
-    assert_eq!(locked, CLIENTS, "each was admitted once");
+    assert_eq!(locked, CLIENTS, "each client was admitted once");
 }
 
 #[tokio::test]
@@ -107,11 +108,11 @@ async fn a_free_slot_costs_etcd_one_write_and_so_does_giving_it_back() {
     assert_eq!(super::wire::lock(&url, "a", "g").await.status, 200);
     assert_eq!(revision().await, before + 1);
     assert_eq!(super::wire::lock(&url, "b", "g").await.status, 423);
-    assert_eq!(revision().await, before + 2, "its ticket");
+    assert_eq!(revision().await, before + 2, "one write for b's ticket");
     for id in ["a", "b", "a", "b"] {
         super::wire::lock(&url, id, "g").await;
     }
-    assert_eq!(revision().await, before + 2, "asking again writes nothing");
+    assert_eq!(revision().await, before + 2, "polling again writes nothing");
     assert_eq!(super::wire::unlock(&url, "a", "g").await.status, 200);
     assert_eq!(revision().await, before + 3);
 }
@@ -130,7 +131,7 @@ async fn a_hundred_no_op_unlocks_at_once_are_all_fine_and_write_nothing() {
         let url = url.clone();
         clients.spawn(async move { super::wire::unlock(&url, &format!("c{client}"), "g").await });
     }
-    for answer in within("all are answered", clients.join_all()).await {
+    for answer in within("all unlocks return", clients.join_all()).await {
         assert_eq!(answer.status, 200);
     }
     assert_eq!(revision().await, before);
@@ -155,7 +156,8 @@ async fn a_restarted_hub_knows_slots_and_queue_again() {
     assert_eq!(super::wire::lock(&url, "b", "g").await.status, 200);
 }
 
-/// One poll without a server, whose connections would keep the database open.
+/// Polls the store directly, and returns the equivalent HTTP status. A server's connections would
+/// keep the database open.
 async fn poll(store: &SlotStore, id: &str) -> u16 {
     use lockkeeper_core::lock::semaphore::Holder;
     use lockkeeper_lock::poll::Polled;

@@ -1,4 +1,5 @@
-//! The page, the metrics and the messages of the real program, on its embedded store. Needs promtool.
+//! Tests the fleet page, metrics and notifications of the `lockkeeper-hub` binary on its embedded
+//! store. Requires `promtool`.
 #![expect(clippy::disallowed_methods, reason = "runs the program and promtool")]
 
 use std::{
@@ -30,7 +31,7 @@ use super::{
 const VIEW: &str = "view.listen = \"127.0.0.1:0\"\n";
 const ODD: &str = "<b x='\"\\'>\n&../é";
 
-/// Writes a file, and returns the line that names it.
+/// Writes `text` to a file, and returns the configuration line that sets `key` to that file's path.
 fn file(dir: &Path, key: &str, text: &str) -> String {
     fs::write(dir.join(key), text).unwrap();
     format!("{key} = \"{}\"\n", dir.join(key).display())
@@ -128,7 +129,7 @@ async fn records_outlive_the_hub_and_stay_text_on_the_page_and_in_the_metrics() 
     lock(&hub.1, ODD, "web").await;
     assert!(
         agent.fleet().await.unwrap_err().to_string().contains("auth.token_file"),
-        "an open lock shows no records"
+        "a hub without authentication does not expose records"
     );
     drop(hub);
 
@@ -157,12 +158,12 @@ async fn records_outlive_the_hub_and_stay_text_on_the_page_and_in_the_metrics() 
     }
 }
 
-/// Answers the next request with `status`; its first line and its body.
+/// Accepts one HTTP request and responds with `status`. Returns the request line and the body.
 async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
     let (mut stream, _) = within("a request", listener.accept()).await.unwrap();
     let mut bytes = Vec::new();
     loop {
-        assert_ne!(within("its text", stream.read_buf(&mut bytes)).await.unwrap(), 0);
+        assert_ne!(within("the rest of the request", stream.read_buf(&mut bytes)).await.unwrap(), 0);
         let text = String::from_utf8_lossy(&bytes);
         if let Some((head, body)) = text.split_once("\r\n\r\n")
             && (head.starts_with("GET")

@@ -1,11 +1,10 @@
-//! HTTP by hand.
+//! A minimal HTTP client on raw sockets, so that tests control every byte of a request.
 
 use serde_json::Value;
 use support::wait::within;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// An answer.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -14,7 +13,6 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.head
             .lines()
@@ -22,7 +20,8 @@ impl Answer {
             .find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value))
     }
 
-    /// The kind and the value of a refusal, which is JSON and says so.
+    /// Returns the `kind` and `value` of a FleetLock error. Asserts that the response is JSON and
+    /// has that content type.
     pub fn problem(&self) -> (String, String) {
         assert_eq!(self.header("content-type"), Some("application/json"), "{self:?}");
         let body: Value = serde_json::from_str(&self.body).unwrap();
@@ -36,7 +35,7 @@ impl Answer {
     }
 }
 
-/// The host and port of a URL.
+/// Returns the host and port of a URL.
 pub fn host(url: &str) -> &str {
     url.split_once("://").unwrap().1
 }
@@ -45,12 +44,12 @@ pub async fn connect(url: &str) -> TcpStream {
     TcpStream::connect(host(url)).await.unwrap()
 }
 
-/// A body as clients send it.
+/// Returns the JSON body of a FleetLock request.
 pub fn body(id: &str, group: &str) -> String {
     serde_json::json!({ "client_params": { "id": id, "group": group } }).to_string()
 }
 
-/// The text of a request; `extra` are whole header lines.
+/// Formats an HTTP request. `extra` holds complete header lines, each ending in CRLF.
 pub fn request(method: &str, path: &str, extra: &str, body: &str) -> String {
     let length = body.len();
     format!(
@@ -60,43 +59,42 @@ pub fn request(method: &str, path: &str, extra: &str, body: &str) -> String {
 
 pub const HEADER: &str = "fleet-lock-protocol: true\r\n";
 
-/// Reads one answer.
 pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Answer {
     let mut bytes = Vec::new();
     let head = loop {
         if let Some(end) = bytes.windows(4).position(|w| w == b"\r\n\r\n") {
             break end + 4;
         }
-        assert_ne!(within("an answer", stream.read_buf(&mut bytes)).await.unwrap(), 0, "hung up");
+        assert_ne!(within("a response", stream.read_buf(&mut bytes)).await.unwrap(), 0, "the server closed the connection");
     };
     let text = String::from_utf8(bytes[..head].to_vec()).unwrap();
     let status = text.split(' ').nth(1).unwrap().parse().unwrap();
     let mut answer = Answer { status, head: text, body: String::new() };
     let length = answer.header("content-length").map_or(0, |l| l.parse().unwrap());
     while bytes.len() < head + length {
-        assert_ne!(within("the body", stream.read_buf(&mut bytes)).await.unwrap(), 0, "hung up");
+        assert_ne!(within("the body", stream.read_buf(&mut bytes)).await.unwrap(), 0, "the server closed the connection");
     }
     answer.body = String::from_utf8(bytes[head..].to_vec()).unwrap();
     answer
 }
 
-/// Sends a text on a connection, and reads one answer.
+/// Sends a raw request on an open connection, and reads one response.
 pub async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), text: &str) -> Answer {
     stream.write_all(text.as_bytes()).await.unwrap();
     read(stream).await
 }
 
-/// Sends a text on a connection of its own.
+/// Sends a raw request on a new connection, and reads one response.
 pub async fn once(url: &str, text: &str) -> Answer {
     ask(&mut connect(url).await, text).await
 }
 
-/// `pre-reboot`
+/// Requests a slot with FleetLock's `pre-reboot` call.
 pub async fn lock(url: &str, id: &str, group: &str) -> Answer {
     once(url, &request("POST", "/v1/pre-reboot", HEADER, &body(id, group))).await
 }
 
-/// `steady-state`
+/// Releases a slot with FleetLock's `steady-state` call.
 pub async fn unlock(url: &str, id: &str, group: &str) -> Answer {
     once(url, &request("POST", "/v1/steady-state", HEADER, &body(id, group))).await
 }

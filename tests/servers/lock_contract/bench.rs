@@ -1,4 +1,5 @@
-//! A place to try a store in: fresh, with as many clients as a test wants.
+//! The test bench for the lock contract: a fresh store of any kind, with as many clients as a test
+//! needs.
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::Duration};
 
@@ -28,43 +29,44 @@ use crate::{
     guarded::{Guarded, Release},
 };
 
-/// Where tests keep their keys.
+/// The etcd key prefix used in tests.
 pub const PREFIX: &str = "/lockkeeper/v1";
-/// Tickets of silent waiters live this long in tests.
+/// How long a queue ticket survives in tests after its waiter stops renewing it.
 pub const TICKET_LEASE: Duration = Duration::from_secs(1);
 
-/// A fresh store.
+/// A fresh lock store for one test.
 pub enum Bench {
-    /// One real member.
+    /// A single real etcd member.
     Etcd(Box<Cluster>),
-    /// One real member that asks for a certificate and a user.
+    /// A single etcd member that requires a client certificate and a user.
     Fenced(Box<Fenced>),
-    /// One real member that tells only its root about itself.
+    /// A single etcd member that restricts status and membership calls to root.
     Guarded(Box<Guarded>),
-    /// A file in a directory of its own.
+    /// A JSON file in a temporary directory.
     Local(TempDir, LocalStore),
-    /// A database in a directory of its own.
+    /// The hub's embedded database in a temporary directory.
     Database(TempDir, LocalStore),
-    /// A hub over one of the others, and its URL. Clients speak FleetLock.
+    /// A hub on top of another bench, and the hub's URL. Clients use FleetLock.
     Hub(Box<Bench>, String),
 }
 
-/// A store, as a node in some groups uses it.
+/// A lock store together with the groups of the node that uses it.
 #[derive(Clone)]
 pub struct Lock {
     pub store: SlotStore,
     pub groups: Vec<String>,
-    /// Where is looked, and where admins work, for a client whose protocol has no words for that.
+    /// Direct access to the store behind the hub, for queries and admin operations that FleetLock
+    /// does not support.
     pub beside: Option<SlotStore>,
 }
 
 impl Lock {
-    /// The lock of the group `default`.
+    /// Creates a client for a node in the group `default`.
     pub fn of(store: SlotStore) -> Self {
         Self { store, groups: vec!["default".to_owned()], beside: None }
     }
 
-    /// The same store, for a node in these groups.
+    /// Replaces the groups that this client locks.
     pub fn in_groups(mut self, groups: &[&str]) -> Self {
         self.groups = groups.iter().map(|group| (*group).to_owned()).collect();
         self
@@ -100,13 +102,13 @@ impl Lock {
         self.store.release(&self.groups, node, nonce, settle).await
     }
 
-    /// The first group.
+    /// Returns the state of the client's first group.
     pub async fn view(&self) -> Result<SlotsView, StoreError> {
         let mut views = self.looker().view(&self.groups).await?;
-        Ok(views.remove(&self.groups[0]).expect("a view of what was asked for"))
+        Ok(views.remove(&self.groups[0]).expect("the requested group has a view"))
     }
 
-    /// A change to the first group.
+    /// Applies an admin operation to the client's first group.
     pub async fn admin(&self, op: &AdminOp) -> Result<SlotsView, StoreError> {
         let (op, by) = (op.clone(), "an admin on host-x".to_owned());
         let change = Change { op, by, reason: "because".to_owned() };
@@ -122,12 +124,12 @@ impl Lock {
     }
 }
 
-/// A lock at these endpoints.
+/// Returns a lock client for the etcd at `endpoints`, without TLS or credentials.
 pub fn etcd_store(endpoints: &[String]) -> Lock {
     store_by(&Access::open(endpoints, Duration::from_secs(2)))
 }
 
-/// A lock reached like this.
+/// Returns a lock client that connects to etcd with `access`.
 pub fn store_by(access: &Access) -> Lock {
     let store = EtcdStore::new(access, PREFIX);
     Lock::of(SlotStore::Etcd(store.with_ticket_lease(TICKET_LEASE)))
@@ -160,13 +162,13 @@ impl Bench {
         Self::Database(dir, store)
     }
 
-    /// FleetLock clients of a hub over `behind`.
+    /// Starts a hub on top of `backend`, and returns a bench whose clients use FleetLock.
     pub async fn hub(behind: Self) -> Self {
         let url = hub::serve(behind.store().store, RULES).await;
         Self::Hub(Box::new(behind), url)
     }
 
-    /// A client, as another node would have.
+    /// Returns a new client of the store, as a separate node would have.
     pub fn store(&self) -> Lock {
         match self {
             Self::Etcd(cluster) => etcd_store(&cluster.endpoints()),
@@ -181,7 +183,7 @@ impl Bench {
         }
     }
 
-    /// Something that changes with every write.
+    /// Returns a value that changes with every write to the store.
     pub async fn mark(&self) -> String {
         match self {
             Self::Etcd(cluster) => revision(cluster).await,
@@ -205,12 +207,11 @@ async fn revision(cluster: &Cluster) -> String {
     answer.header().unwrap().revision().to_string()
 }
 
-/// A claim of `node`.
 pub fn claim(node: &str) -> Holder {
     claims::holder(node)
 }
 
-/// A halt.
+/// Returns an operation that halts a group without a time limit.
 pub fn halt() -> AdminOp {
     let halt = Halt {
         reason: "web.service does not start".to_owned(),
@@ -222,14 +223,14 @@ pub fn halt() -> AdminOp {
     AdminOp::Halt { halt, for_secs: None }
 }
 
-/// An acquire that runs in the background.
+/// An `acquire` call running in a background task.
 pub struct Waiter {
     pub node: String,
     pub task: JoinHandle<Result<Token, StoreError>>,
     seen: mpsc::UnboundedReceiver<Result<SlotsView, StoreError>>,
 }
 
-/// Starts to acquire.
+/// Starts acquiring a slot in a background task.
 pub fn start(store: Lock, claim: Holder) -> Waiter {
     let (tell, seen) = mpsc::unbounded_channel();
     let node = claim.node.clone();
@@ -244,7 +245,7 @@ pub fn start(store: Lock, claim: Holder) -> Waiter {
     Waiter { node, task, seen }
 }
 
-/// Starts to acquire, and returns when the ticket is in the queue.
+/// Starts acquiring a slot in the background, and waits until the node's ticket is in the queue.
 pub async fn queue(bench: &Bench, node: &str) -> Waiter {
     let store = bench.store();
     let waiter = start(store.clone(), claim(node));
@@ -257,17 +258,18 @@ pub async fn queue(bench: &Bench, node: &str) -> Waiter {
 }
 
 impl Waiter {
-    /// The token, once admitted.
+    /// Waits until the node is admitted, and returns its fencing token.
     pub async fn token(self) -> Token {
         within(&format!("{} is admitted", self.node), self.task).await.unwrap().unwrap()
     }
 
-    /// The error acquire ends with.
+    /// Waits until `acquire` fails, and returns the error.
     pub async fn error(self) -> StoreError {
         within(&format!("{} is refused", self.node), self.task).await.unwrap().unwrap_err()
     }
 
-    /// Returns when acquire has told of something like this.
+    /// Waits until `acquire` reports an update for which `matcher` returns `Some`, and returns that
+    /// value.
     pub async fn told<T>(
         &mut self,
         what: &str,
@@ -275,7 +277,7 @@ impl Waiter {
     ) -> T {
         let listen = async {
             loop {
-                let news = self.seen.recv().await.expect("acquire still runs");
+                let news = self.seen.recv().await.expect("acquire is still running");
                 if let Some(found) = like(&news) {
                     return found;
                 }

@@ -1,4 +1,4 @@
-//! What the nodes of a canary group tell their followers.
+//! Tests how canary nodes publish their verified package versions for the groups that follow them.
 
 use std::{collections::BTreeMap, time::Duration};
 

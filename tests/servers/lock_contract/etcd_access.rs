@@ -1,4 +1,4 @@
-//! Getting in to etcd with the right certificates, and what is said with the wrong ones.
+//! Tests TLS and user authentication with etcd, and the errors reported for wrong credentials.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -17,7 +17,7 @@ const CERTIFICATE: Asks = Asks { certificate: true, user: false, short_tokens: f
 const USER: Asks = Asks { certificate: false, user: true, short_tokens: false };
 const BOTH: Asks = Asks { certificate: true, user: true, short_tokens: false };
 
-/// Everything a node does there, once.
+/// Asserts that a node can acquire, release and view a slot with `access`.
 async fn gets_in(access: &Access) {
     let store = store_by(access);
     within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
@@ -25,13 +25,13 @@ async fn gets_in(access: &Access) {
     assert_eq!(store.view().await.unwrap().slots.holders, []);
 }
 
-/// Both a question and a wait end, with these words.
+/// Asserts that both `view` and `acquire` fail permanently, with an error that contains `expected`.
 async fn is_turned_away(access: &Access, words: &str) {
-    let asked = within("an answer", store_by(access).view()).await.unwrap_err();
+    let asked = within("view returns", store_by(access).view()).await.unwrap_err();
     let waited = start(store_by(access), claim("a")).error().await;
     for error in [asked, waited] {
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}, and not {words}");
-        assert!(error.to_string().contains(words), "{error}, and not {words}");
+        assert!(matches!(error, StoreError::Unusable { .. }), "expected {words}, got {error:?}");
+        assert!(error.to_string().contains(words), "expected {words}, got {error}");
     }
 }
 
@@ -121,7 +121,7 @@ async fn each_kind_of_user_may_do_its_part_and_no_more() {
     let lock = viewer.admin(&AdminOp::Lock(claim("a"))).await.unwrap_err();
     assert!(lock.to_string().contains("permission denied"), "{lock}");
 
-    // Keys that merely begin alike are nobody's of these.
+    // No role grants access to keys that merely start with the same characters as the prefix.
     for name in ["agent", "admin", "viewer"] {
         let elsewhere = Lock::of(SlotStore::Etcd(EtcdStore::new(&user(name), "/lockkeeper/v10")));
         let error = elsewhere.view().await.unwrap_err();
@@ -198,7 +198,7 @@ async fn a_file_that_is_not_what_it_should_be_is_named() {
     ];
     for (access, words) in cases {
         let said = said(access).await;
-        assert!(said.starts_with(words), "{said}, and not {words}");
+        assert!(said.starts_with(words), "expected {words}, got {said}");
     }
     for (content, words) in [
         ("hello", "CA file /text: no certificate in it (PEM)"),
@@ -209,7 +209,7 @@ async fn a_file_that_is_not_what_it_should_be_is_named() {
         ),
     ] {
         let said = said(Access { ca_file: text(content), ..good.clone() }).await;
-        assert!(said.starts_with(words), "{said}, and not {words}");
+        assert!(said.starts_with(words), "expected {words}, got {said}");
     }
     for content in ["", "\n", "two\nlines\n"] {
         let access = with_user(good.clone(), "agent", &text(content).unwrap());
@@ -218,7 +218,8 @@ async fn a_file_that_is_not_what_it_should_be_is_named() {
     }
 }
 
-/// A plain server may read what begins a handshake before it hangs up, or leave it unread.
+/// A server without TLS may close the connection with or without reading the start of the
+/// handshake. The client sees a different error in each case.
 #[tokio::test]
 async fn a_handshake_cut_in_either_way_is_told() {
     let fenced = Fenced::start(1, Asks::default()).await;
@@ -234,7 +235,7 @@ async fn a_handshake_cut_in_either_way_is_told() {
             }
         });
         let access = Access { endpoints: vec![endpoint.clone()], ..fenced.access() };
-        let error = within("an answer", store_by(&access).view()).await.unwrap_err();
+        let error = within("view returns", store_by(&access).view()).await.unwrap_err();
         assert!(matches!(error, StoreError::Unreachable { .. }), "{error:?}");
         let cause = if reads { "tls handshake eof" } else { "connection reset by peer" };
         assert_eq!(error.to_string(), format!("{endpoint}: {cause} (does it speak TLS?)"));
@@ -247,15 +248,15 @@ async fn http_and_https_taken_for_each_other_are_told() {
     let fenced = Fenced::start(1, Asks::default()).await;
     let https = |urls: Vec<String>| urls[0].replace("http://", "https://");
     let access = Access { endpoints: vec![https(plain.endpoints())], ..fenced.access() };
-    let error = within("an answer", store_by(&access).view()).await.unwrap_err();
+    let error = within("view returns", store_by(&access).view()).await.unwrap_err();
     assert!(error.to_string().contains("does it speak TLS?"), "{error}");
     let http = fenced.cluster.endpoints()[0].replace("https://", "http://");
     let access = Access::open(&[http], Duration::from_secs(5));
     is_turned_away(&access, "it speaks TLS: write https://").await;
 }
 
-/// The answer to a question, once the store is back. It may be away for a moment, but must not call
-/// itself unusable.
+/// Waits until the store responds again. It may be unreachable for a moment, but any other error
+/// fails the test.
 async fn back(store: &Lock) {
     let asked = async {
         loop {
@@ -266,7 +267,7 @@ async fn back(store: &Lock) {
             }
         }
     };
-    within("the store is back", asked).await;
+    within("the store is reachable again", asked).await;
 }
 
 #[tokio::test]
@@ -295,10 +296,11 @@ async fn tokens_expire_and_nobody_notices() {
     waiter
         .told("b waits", |news| news.as_ref().ok().filter(|v| v.queue.len() == 1).map(drop))
         .await;
-    // etcd's own clock: when this is gone, so are tokens that were not used meanwhile.
+    // Use a lease to measure time on etcd's own clock: once it expires, so have all auth tokens
+    // that were unused meanwhile.
     let mut client = fenced.cluster.client().await;
     let lease = client.lease_grant(4, None).await.unwrap().id();
-    support::wait::eventually("four seconds", || {
+    support::wait::eventually("the four-second lease expires", || {
         let mut client = client.clone();
         async move {
             client.lease_time_to_live(lease, None).await.unwrap().ttl().is_negative().then_some(())
@@ -309,7 +311,7 @@ async fn tokens_expire_and_nobody_notices() {
     let before = fenced.cluster.metric(0, known).await;
     store.view().await.unwrap();
     let after = fenced.cluster.metric(0, known).await;
-    assert!(after > before, "the token had expired: {before} {after}");
+    assert!(after > before, "the client did not log in again: {before} {after}");
     store.release("a", "nonce-a", Duration::ZERO).await.unwrap();
     waiter.token().await;
 }
@@ -325,7 +327,7 @@ async fn renewed_files_count_without_a_restart() {
     fs::copy(&new.cert, &old.cert).unwrap();
     fs::copy(&new.key, &old.key).unwrap();
     store.view().await.unwrap();
-    // Its connection lives on, its token does not.
+    // Changing the password keeps the client's connection open but invalidates its auth token.
     let mut client = fenced.cluster.client().await;
     client.user_change_password("agent", "changed").await.unwrap();
     let error = store.view().await.unwrap_err();
@@ -360,7 +362,8 @@ async fn other_members_are_asked_when_one_fails() {
     back(&store).await;
     store.admin(&AdminOp::SetMax(2)).await.unwrap();
 
-    // A member that takes the connection and then says nothing has not got the request.
+    // A member that accepts the connection but never responds has not received the request, so even
+    // a write can fail over.
     fenced.cluster.restart(first);
     fenced.cluster.ready().await;
     let leader = fenced.cluster.leader().await;

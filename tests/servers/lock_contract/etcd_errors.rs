@@ -1,4 +1,5 @@
-//! What is said when etcd is not there, is something else, or holds what we cannot read.
+//! Tests the errors reported when etcd is unreachable, when an endpoint is not etcd, and when a
+//! stored value cannot be parsed.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::{
 
 use super::bench::{Bench, Lock, PREFIX, claim, etcd_store, halt, start};
 
-/// A server that hears something and answers `text`.
+/// Starts a TCP server that replies to any input with `text`, and returns its URL.
 async fn server(text: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -28,7 +29,7 @@ async fn server(text: &'static str) -> String {
     url
 }
 
-/// The URL of a port nobody listens on.
+/// Returns the URL of a closed port.
 async fn dead() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
@@ -79,7 +80,7 @@ async fn who_is_not_there_is_unreachable_and_said_shortly() {
     let mut waiter = start(store_at(&url), claim("a"));
     for _ in 0..2 {
         let said =
-            waiter.told("acquire says so", |news| Some(news.as_ref().unwrap_err().to_string()));
+            waiter.told("acquire reports the error", |news| Some(news.as_ref().unwrap_err().to_string()));
         assert_eq!(said.await, format!("{url}: connection refused"));
     }
     assert!(waiter.waits());
@@ -89,10 +90,10 @@ async fn who_is_not_there_is_unreachable_and_said_shortly() {
 async fn who_never_answers_is_unreachable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let error = within("the deadline", store_at(&url).view()).await.unwrap_err();
+    let error = within("the request times out", store_at(&url).view()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: no answer within 2s"));
     let both = etcd_store(&[url, server("no").await]).view().await.unwrap_err();
-    assert!(matches!(both, StoreError::Unreachable { .. }), "one of them may yet come back");
+    assert!(matches!(both, StoreError::Unreachable { .. }), "one endpoint may still recover");
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! etcd members that die, freeze, forget and lose their quorum; waiters that die; replies that are lost.
+//! Fault tests for the etcd store: killed or frozen members, lost data, lost quorum, dead waiters,
+//! and delayed requests or lost replies.
 
 use std::{
     sync::{
@@ -48,7 +49,7 @@ fn cluster(bench: &mut Bench) -> &mut Cluster {
     }
 }
 
-/// Releases as a node does that has work to wait for: again until it is done.
+/// Releases a node's slot, retrying until it succeeds, as an agent does.
 async fn release(store: &Lock, node: &str) {
     eventually(&format!("{node} releases"), || async {
         store.release(node, &format!("nonce-{node}"), Duration::ZERO).await.ok()
@@ -63,7 +64,7 @@ fn unreachable(news: &Result<SlotsView, StoreError>) -> Option<String> {
     }
 }
 
-/// Nodes that each want a slot a few times.
+/// Simulated nodes that each acquire and release a slot several times.
 struct Fleet {
     tasks: JoinSet<()>,
     done: Arc<AtomicUsize>,
@@ -108,14 +109,14 @@ async fn the_slots_go_round_in_order_while_members_are_killed() {
     for kill in 0..4 {
         fleet.passed(kill * 20 + 10).await;
         let leader = cluster.leader().await;
-        // The leader and a follower in turn.
+        // Alternate between killing the leader and a follower.
         let victim = if kill % 2 == 0 { leader } else { (leader + 1) % 3 };
         cluster.kill(victim);
         fleet.passed(kill * 20 + 20).await;
         cluster.restart(victim);
         cluster.ready().await;
     }
-    within("all have had it", fleet.tasks.join_all()).await;
+    within("all nodes finish their rounds", fleet.tasks.join_all()).await;
     let admissions = replay(&mut cluster.client().await).await;
     assert_eq!(admissions.len(), nodes * rounds, "each admission counts once");
 }
@@ -132,7 +133,7 @@ async fn without_a_quorum_acquire_says_so_and_goes_on_when_it_is_back() {
     cluster.kill((leader + 1) % 3);
     let what = waiter.told("the quorum is lost", unreachable).await;
     assert!(what.contains("http://127."), "{what}");
-    waiter.told("it is still lost", unreachable).await;
+    waiter.told("the quorum is still lost", unreachable).await;
     assert!(matches!(store.view().await, Err(StoreError::Unreachable { .. })));
     let failed = store.release("x", "nonce-x", Duration::ZERO).await;
     assert!(matches!(failed, Err(StoreError::Unreachable { .. })));
@@ -186,10 +187,10 @@ async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
     store.acquire(&claim("x"), |_| {}).await.unwrap();
     let first = queue(&bench, "b").await;
     let mut second = queue(&bench, "a").await;
-    // A ticket that was not renewed is gone after this: the dead one's is.
+    // The expiry of this dead waiter's ticket shows that a full lease period has passed.
     let dead = queue(&bench, "dead").await;
     dead.task.abort();
-    eventually("the dead one's ticket expires", || async {
+    eventually("the dead waiter's ticket expires", || async {
         let view = store.view().await.unwrap();
         let waiters: Vec<_> = view.queue.iter().map(|t| t.node.as_str()).collect();
         assert!(waiters.starts_with(&["b", "a"]), "{waiters:?}");
@@ -198,7 +199,7 @@ async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
     .await;
     first.task.abort();
     let again = start(bench.store(), claim("b"));
-    eventually("b hangs its ticket on a new lease", || async {
+    eventually("b moves its ticket to a new lease", || async {
         let key = format!("{PREFIX}/groups/default/queue/b");
         let Bench::Etcd(cluster) = &bench else { panic!() };
         let found = cluster.client().await.get(key, None).await.unwrap();
@@ -209,7 +210,7 @@ async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
     again.token().await;
     assert!(second.waits());
     release(&store, "b").await;
-    second.told("a is the head", |n| n.as_ref().ok().map(|_| ())).await;
+    second.told("a is first in the queue", |n| n.as_ref().ok().map(|_| ())).await;
     second.token().await;
 }
 
@@ -223,7 +224,7 @@ async fn a_waiter_whose_lease_is_lost_queues_again_at_the_end() {
     let mut client = cluster.client().await;
     let ticket = client.get(format!("{PREFIX}/groups/default/queue/a"), None).await.unwrap();
     client.lease_revoke(ticket.kvs()[0].lease()).await.unwrap();
-    eventually("a is the last", || async {
+    eventually("a is last in the queue", || async {
         let view = store.view().await.unwrap();
         let waiters: Vec<_> = view.queue.iter().map(|t| t.node.as_str()).collect();
         (waiters == ["b", "a"]).then_some(())
@@ -251,7 +252,7 @@ async fn compaction_does_not_disturb_those_who_wait() {
     second.token().await;
 }
 
-/// Only the transaction that admits `a` has this in it.
+/// Proxy trigger: a byte sequence found only in the transaction that admits node `a`.
 const ADMISSION_OF_A: &str = r#""holders":[{"node":"a""#;
 
 #[tokio::test]
@@ -292,12 +293,13 @@ async fn an_admission_that_arrives_after_its_claimant_left_is_void() {
     };
     let before = handled().await;
     proxy.let_go();
-    eventually("etcd has decided", || async { (handled().await > before).then_some(()) }).await;
+    eventually("etcd processes the delayed transaction", || async { (handled().await > before).then_some(()) }).await;
     assert_eq!(store.view().await.unwrap().slots, Slots::default());
     assert_eq!(store.held("a", "nonce-a").await.unwrap(), None);
 }
 
-/// Only the transaction that puts `a`'s ticket into the queue has this in it, and it comes first.
+/// Proxy trigger: the first request with this byte sequence is the transaction that enqueues the
+/// ticket of node `a`.
 const TICKET_OF_A: &str = r#""nonce":"nonce-a""#;
 
 #[tokio::test]
@@ -307,20 +309,20 @@ async fn a_ticket_that_arrives_after_its_waiter_has_had_its_turn_is_void() {
     let proxy = Proxy::to(cluster.address(0), TICKET_OF_A, Fault::HoldRequest).await;
     let mut endpoints = vec![proxy.url()];
     endpoints.extend(cluster.endpoints());
-    // Its lease is still there when it arrives.
+    // Use a TTL long enough that the lease would not have expired when the delayed ticket arrives.
     let patient = EtcdStore::new(&Access::open(&endpoints, Duration::from_secs(1)), PREFIX);
     let patient = patient.with_ticket_lease(Duration::from_secs(600));
     start(Lock::of(SlotStore::Etcd(patient)), claim("a")).token().await;
-    assert!(proxy.happened(), "the first ticket is on its way");
+    assert!(proxy.happened(), "the proxy holds the first ticket");
     release(&store, "a").await;
     let before = decided(cluster).await;
     proxy.let_go();
-    eventually("etcd has decided", || async { (decided(cluster).await > before).then_some(()) })
+    eventually("etcd processes the delayed transaction", || async { (decided(cluster).await > before).then_some(()) })
         .await;
-    assert_eq!(store.view().await.unwrap().queue, [], "nobody is there to keep it alive or use it");
+    assert_eq!(store.view().await.unwrap().queue, [], "the delayed ticket must not be left in the queue");
 }
 
-/// How often etcd has decided on a transaction.
+/// Returns the number of transactions that etcd has processed.
 async fn decided(cluster: &Cluster) -> f64 {
     let of = |code| format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="Txn""#);
     cluster.metric(0, &of("OK")).await + cluster.metric(0, &of("NotFound")).await
@@ -347,7 +349,7 @@ async fn a_record_that_arrives_late_does_not_replace_a_newer_one() {
     lock.publish("a", &newest).await.unwrap();
     let before = decided(cluster).await;
     proxy.let_go();
-    eventually("etcd has decided", || async { (decided(cluster).await > before).then_some(()) })
+    eventually("etcd processes the delayed transaction", || async { (decided(cluster).await > before).then_some(()) })
         .await;
     assert_eq!(lock.nodes().await.unwrap()["a"], newest);
     let service = cluster.client().await.get(format!("{PREFIX}/service/a"), None).await.unwrap();
@@ -374,7 +376,7 @@ async fn load_balancers_are_told_where_a_node_is_reached() {
     };
     lock.publish("a", &record).await.unwrap();
     let found = told("address").await;
-    assert!(found.is_none_or(|address| !address.starts_with("127.")), "of no use to others");
+    assert!(found.is_none_or(|address| !address.starts_with("127.")), "a loopback address is useless to other machines");
     assert_eq!(told("name").await.as_deref(), Some("web-1"));
     record.address = Some("2001:db8::7".into());
     lock.publish("a", &record).await.unwrap();
@@ -389,7 +391,7 @@ async fn a_waiter_whose_connection_is_cut_watches_anew() {
     store.acquire(&claim("x"), |_| {}).await.unwrap();
     let waiter = start(etcd_store(&[proxy.url()]), claim("a"));
     for streams in 1..=3 {
-        eventually("the head watches over a new stream", || async {
+        eventually("the waiter watches on a new stream", || async {
             let name = r#"grpc_server_started_total{grpc_method="Watch""#;
             let started = cluster.metric(0, name).await;
             let watched = cluster.metric(0, "etcd_debugging_mvcc_watcher_total").await;
@@ -410,18 +412,19 @@ async fn a_hand_off_costs_the_same_however_long_the_queue_is() {
     for nodes in [10, 50] {
         let (requests, events) = cost_per_hand_off(nodes).await;
         assert!(requests <= 4.5, "{requests} requests per hand-off with {nodes} nodes");
-        // Who begins to watch just when the one before it goes hears of that twice: that may happen to
-        // a few, and not to more of them in a longer queue.
+        // A waiter that starts watching just as its predecessor leaves gets that event twice. Allow
+        // this for a fixed number of waiters, regardless of queue length.
         let few = 5.0 / f64::from(nodes);
         assert!(events <= 3.0 + few, "{events} events per hand-off with {nodes} nodes");
     }
 }
 
-/// Requests and watch events per node that etcd counted while `nodes` in a queue passed one slot.
+/// Passes one slot through a queue of `nodes` waiters. Returns the etcd requests and watch events
+/// per node.
 async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
     let bench = Bench::etcd().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    // Renewals of leases depend on time, so there shall be none.
+    // Use a long TTL, because lease renewals would make the counts depend on timing.
     let store = || {
         let access = Access::open(&cluster.endpoints(), Duration::from_secs(5));
         let store = EtcdStore::new(&access, PREFIX);
@@ -438,7 +441,7 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
             release(&store, &node).await;
         });
     }
-    eventually("everybody watches one thing", || async {
+    eventually("every waiter has a watch", || async {
         let watched = cluster.metric(0, "etcd_debugging_mvcc_watcher_total").await;
         (watched >= f64::from(nodes)).then_some(())
     })
@@ -449,7 +452,7 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
     };
     let before = counts().await;
     release(&first, "x").await;
-    within("all pass", tasks.join_all()).await;
+    within("every waiter has held the slot", tasks.join_all()).await;
     let after = counts().await;
     let per_node = |before: f64, after: f64| (after - before) / f64::from(nodes);
     (per_node(before.0, after.0), per_node(before.1, after.1))
@@ -491,9 +494,9 @@ async fn a_node_hears_that_etcd_has_lost_what_it_told() {
         }
     })
     .await;
-    // As an etcd that was set up again: it knows neither the lease nor the record.
+    // Simulate a rebuilt etcd, which has neither the lease nor the record.
     let all = etcd_client::DeleteOptions::new().with_prefix();
     client.clone().delete(PREFIX, Some(all)).await.unwrap();
     client.clone().lease_revoke(lease).await.unwrap();
-    within("it hears of it", store.forgotten()).await;
+    within("the node notices the lost record", store.forgotten()).await;
 }

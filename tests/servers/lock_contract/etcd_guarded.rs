@@ -1,4 +1,5 @@
-//! Releases of etcd that tell an ordinary user less than others do: a refusal is no illness.
+//! Tests quorum checks on etcd releases that restrict status and membership calls to root. A denied
+//! call must not make a member count as unhealthy.
 
 use lockkeeper_core::{
     lock::quorum::{Aside, Cluster, Leader},
@@ -17,7 +18,7 @@ fn store(guarded: &Guarded) -> SlotStore {
 async fn all_well(guarded: &Guarded, store: &SlotStore) {
     let own = [guarded.cluster.address(0)];
     let well = || async { store.all_well(&own).await.ok() };
-    eventually("all are well", well).await;
+    eventually("all members are healthy", well).await;
 }
 
 async fn seen(store: &SlotStore, guarded: &Guarded) -> Cluster {
@@ -42,7 +43,7 @@ async fn a_machine_with_a_member_takes_its_turn_in_each_release() {
             let why = aside.unwrap_err().to_string();
             assert!(why.contains("lets only its root ask for that"), "{why}");
         } else {
-            assert_eq!(aside.unwrap(), Aside::default(), "who leads is not known");
+            assert_eq!(aside.unwrap(), Aside::default(), "the leader is unknown");
         }
     }
 }
@@ -57,7 +58,7 @@ async fn a_dead_member_still_forbids_it() {
         guarded.cluster.ready().await;
         let own = [guarded.cluster.address(0)];
         let Evidence::Yes { reasons } = store.quorum_risk(&own).await else {
-            panic!("{release:?} tells of no risk")
+            panic!("{release:?} reports no quorum risk")
         };
         assert!(reasons.iter().any(|why| why.contains("connection refused")), "{reasons:?}");
         assert!(seen(&store, &guarded).await.has_quorum(), "{release:?}");
@@ -82,7 +83,8 @@ async fn members_that_are_no_endpoints_are_not_taken_for_well() {
     let mut access = guarded.access();
     access.endpoints.truncate(1);
     let store = store_by(&access).store;
-    // That of the endpoint, and one that only answers here.
+    // Member 0 is the configured endpoint. Member 1 is found only by probing this machine's
+    // addresses.
     for index in [0, 1] {
         let own = [guarded.cluster.address(index)];
         assert!(store.member_here(&own).await.unwrap());

@@ -1,4 +1,5 @@
-//! More than fits into one answer of etcd, and more groups than fit into one question.
+//! Tests reads that exceed etcd's limits: more data than fits in one response, and more groups than
+//! fit in one transaction.
 
 use etcd_client::{Txn, TxnOp};
 use jiff::Timestamp;
@@ -6,10 +7,9 @@ use lockkeeper_host::clock;
 
 use super::bench::{Bench, PREFIX, halt};
 
-/// etcd takes so many operations at once.
+/// etcd's limit on operations per transaction.
 const AT_ONCE: usize = 128;
 
-/// Puts these keys.
 async fn put(bench: &Bench, keys: impl Iterator<Item = (String, String)>) {
     let Bench::Etcd(cluster) = bench else { panic!() };
     let mut client = cluster.client().await;
@@ -23,7 +23,7 @@ async fn put(bench: &Bench, keys: impl Iterator<Item = (String, String)>) {
 async fn a_long_history_and_a_large_fleet_are_read_to_their_end() {
     let bench = Bench::etcd().await;
     let store = bench.store();
-    // 5 MB of each.
+    // About 5 MB of history and 5 MB of node records.
     let text = "x".repeat(1000);
     let entry = |at| format!(r#"{{"at":"{at}","what":"locked","by":"{text}"}}"#);
     let (now, old) = (entry(clock::wall()), entry(Timestamp::UNIX_EPOCH));
@@ -31,7 +31,8 @@ async fn a_long_history_and_a_large_fleet_are_read_to_their_end() {
     let entries =
         (0..5000).map(|i| (format!("{PREFIX}/groups/default/history/{i:020}"), now.clone()));
     let records = (0..5000).map(|i| (format!("{PREFIX}/nodes/{i:05}"), record.clone()));
-    // Its lease has begun again with some leader, and it is still there.
+    // An entry past its retention period that still exists, because a leader change restarted its
+    // lease.
     let forgotten = [(format!("{PREFIX}/groups/default/history/0"), old)];
     put(&bench, entries.chain(records).chain(forgotten)).await;
     assert_eq!(store.store.history("default").await.unwrap().len(), 5000);

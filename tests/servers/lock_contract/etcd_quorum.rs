@@ -1,9 +1,10 @@
-//! A machine that carries a member of etcd: when it may go down, who leads then, when it is back.
+//! Tests quorum protection for a machine that hosts an etcd member: when it may reboot, how it
+//! hands over leadership, and when the cluster counts as healthy again.
 
 use std::net::IpAddr;
 
 use lockkeeper_core::{
-    lock::quorum::{Aside, Cluster as Seen},
+    lock::quorum::{Aside, Cluster as ClusterStatus},
     workloads::health::Evidence,
 };
 use lockkeeper_lock::SlotStore;
@@ -19,20 +20,20 @@ fn store(cluster: &Cluster) -> SlotStore {
     etcd_store(&cluster.endpoints()).store
 }
 
-async fn seen(store: &SlotStore, own: &[IpAddr]) -> Seen {
+async fn seen(store: &SlotStore, own: &[IpAddr]) -> ClusterStatus {
     store.cluster(own).await.unwrap().unwrap()
 }
 
 async fn reasons(store: &SlotStore, own: &[IpAddr]) -> Vec<String> {
     match store.quorum_risk(own).await {
         Evidence::Yes { reasons } => reasons,
-        other => panic!("no risk seen: {other:?}"),
+        other => panic!("expected a quorum risk, got {other:?}"),
     }
 }
 
-/// Until every member is heard of again, as seen from the machine of the first.
+/// Waits until all etcd members are healthy, as seen from the first member's machine.
 async fn all_well(cluster: &Cluster, store: &SlotStore) {
-    eventually("all are well", || async { store.all_well(&[cluster.address(0)]).await.ok() }).await;
+    eventually("all members are healthy", || async { store.all_well(&[cluster.address(0)]).await.ok() }).await;
 }
 
 #[tokio::test]
@@ -53,7 +54,7 @@ async fn a_dead_member_forbids_the_others_to_reboot_until_it_is_back() {
         "the slot is kept meanwhile"
     );
     let there = [cluster.address(2)];
-    assert_eq!(reasons(&store, &there).await, said, "nor may the machine of the dead one");
+    assert_eq!(reasons(&store, &there).await, said, "the dead member's machine may not reboot either");
     cluster.restart(2);
     all_well(&cluster, &store).await;
     assert_eq!(store.quorum_risk(&own).await, Evidence::No);
@@ -192,7 +193,7 @@ async fn a_learner_neither_counts_nor_leads() {
     let store = store(&cluster);
     let learner = cluster.add_learner(true).await;
     let own = [cluster.address(0)];
-    let seen = eventually("the learner answers", || async {
+    let seen = eventually("the learner responds", || async {
         let seen = seen(&store, &own).await;
         seen.members.iter().any(|m| m.learner && m.answer.is_ok()).then_some(seen)
     })
@@ -223,7 +224,7 @@ async fn an_alarm_is_seen_without_asking_for_it_and_forbids_a_reboot() {
     let cluster = Cluster::start_with(3, &["--quota-backend-bytes", "200000"]).await;
     let (store, own) = (store(&cluster), [cluster.address(0)]);
     fill(&cluster).await;
-    let said = eventually("every member knows of the alarm", || async {
+    let said = eventually("the cluster status shows the alarm", || async {
         let seen = seen(&store, &own).await;
         (!seen.alarms.is_empty()).then(|| seen.all_well().unwrap_err().to_string())
     })

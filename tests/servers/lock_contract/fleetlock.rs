@@ -1,4 +1,5 @@
-//! What a hub promises to its clients beyond, or in other words than, what every store promises.
+//! Contract tests for FleetLock clients of the hub, where their guarantees extend or differ from
+//! those of the other stores.
 
 use std::{future::Future as _, pin::pin, task::Poll, time::Duration};
 
@@ -14,7 +15,7 @@ use support::{
 
 use super::bench::{Bench, Lock, claim, queue};
 
-/// The store behind the hub.
+/// Returns the bench of the store behind the hub.
 fn behind(bench: &Bench) -> &Bench {
     match bench {
         Bench::Hub(behind, _) => behind,
@@ -42,7 +43,7 @@ fn waiters(view: &SlotsView) -> Vec<&str> {
     nodes(view.queue.iter().map(|t| &t.node))
 }
 
-pub async fn an_id_that_an_agent_uses_is_refused(bench: Bench) {
+pub async fn an_id_used_by_a_direct_agent_is_refused(bench: Bench) {
     let agents = behind(&bench).store();
     acquire(&agents, &claim("a")).await.unwrap();
     let refused = acquire(&bench.store(), &claim("a")).await;
@@ -54,7 +55,7 @@ pub async fn an_id_that_an_agent_uses_is_refused(bench: Bench) {
     assert_eq!(
         holders(&agents.view().await.unwrap()),
         ["a"],
-        "it is not the client's to give back"
+        "a FleetLock client cannot release an agent's slot"
     );
     let waiting = queue(behind(&bench), "b").await;
     let refused = acquire(&bench.store(), &claim("b")).await;
@@ -64,7 +65,7 @@ pub async fn an_id_that_an_agent_uses_is_refused(bench: Bench) {
     waiting.token().await;
 }
 
-pub async fn releasing_what_is_not_held_writes_nothing(bench: Bench) {
+pub async fn releasing_an_unheld_slot_writes_nothing(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
     let mark = bench.mark().await;
@@ -77,7 +78,7 @@ pub async fn releasing_what_is_not_held_writes_nothing(bench: Bench) {
     assert_eq!(bench.mark().await, mark, "the second release finds nothing to do");
 }
 
-pub async fn who_leaves_while_waiting_does_not_block_the_queue(bench: Bench) {
+pub async fn a_waiter_that_leaves_does_not_block_the_queue(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     let first = queue(&bench, "a").await;
@@ -89,10 +90,10 @@ pub async fn who_leaves_while_waiting_does_not_block_the_queue(bench: Bench) {
     release(&store, "x").await;
     second.token().await;
     assert_eq!(store.leave("b", "nonce-b").await.unwrap(), None);
-    assert_eq!(holders(&store.view().await.unwrap()), [""; 0], "a slot is given back on leaving");
+    assert_eq!(holders(&store.view().await.unwrap()), [""; 0], "leaving releases the slot");
 }
 
-pub async fn an_acquire_dropped_anywhere_keeps_no_slot_after_leave(bench: Bench) {
+pub async fn a_cancelled_acquire_keeps_no_slot_after_leaving(bench: Bench) {
     let (store, other) = (bench.store(), bench.store());
     for polls in 1.. {
         let admitted = {
@@ -120,7 +121,7 @@ pub async fn an_acquire_dropped_anywhere_keeps_no_slot_after_leave(bench: Bench)
     }
 }
 
-pub async fn nobody_is_admitted_while_the_group_settles(bench: Bench) {
+pub async fn no_node_is_admitted_during_the_settle_time(bench: Bench) {
     let settle = Duration::from_secs(1);
     let store = behind(&bench).store().store;
     let url = hub::serve(store, hub::with_settle(RULES, settle)).await;
@@ -145,7 +146,7 @@ pub async fn agents_and_fleetlock_clients_wait_in_one_queue(bench: Bench) {
     for waiter in line {
         let node = waiter.node.clone();
         let token = waiter.token().await;
-        assert!(token > last, "tokens grow");
+        assert!(token > last, "fencing tokens increase");
         last = token;
         let view = agents.view().await.unwrap();
         assert_eq!(holders(&view), [node.as_str()]);
@@ -155,7 +156,7 @@ pub async fn agents_and_fleetlock_clients_wait_in_one_queue(bench: Bench) {
     }
 }
 
-pub async fn what_the_protocol_has_no_words_for_is_an_error_and_not_a_guess(bench: Bench) {
+pub async fn operations_that_fleetlock_lacks_return_errors(bench: Bench) {
     let Bench::Hub(_, url) = &bench else { panic!("no hub") };
     let client = hub::client(url);
     let groups = ["default".to_owned(), "more".to_owned()];
@@ -170,7 +171,7 @@ pub async fn what_the_protocol_has_no_words_for_is_an_error_and_not_a_guess(benc
     assert!(client.release(&groups, "a", "nonce-a", Duration::ZERO).await.is_err());
     let lock = Lock::of(client.clone());
     unusable(lock.admin(&AdminOp::SetMax(2)).await.unwrap_err());
-    // Our hub has words for these.
+    // The hub extends FleetLock with halt, resume and group queries.
     for (change, halts) in [(super::bench::halt(), true), (AdminOp::Resume, false)] {
         lock.admin(&change).await.unwrap();
         let views = client.view(&groups[..1]).await.unwrap();

@@ -1,5 +1,5 @@
-//! Promises about nodes in several groups, and about what is remembered. Each runs on a fresh store of
-//! each kind.
+//! Contract tests for nodes in several groups, timed halts and the lock history. Each runs on a
+//! fresh store of every kind.
 
 use std::time::Duration;
 
@@ -52,8 +52,9 @@ pub async fn a_node_in_several_groups_gets_all_slots_at_once_or_none(bench: Benc
     for group in ["db", "rack"] {
         waits_in(&both, group, "both").await;
     }
-    assert_eq!(holders(&both, "rack").await, [""; 0], "the free one is not held in the meantime");
-    // Who came later waits behind it, also where a slot is free: nobody overtakes.
+    assert_eq!(holders(&both, "rack").await, [""; 0], "a waiting node does not hold the free slot");
+    // A later node queues behind the multi-group waiter, even in the group with a free slot: nodes
+    // never overtake.
     let later = start(rack.clone(), claim("later"));
     waits_in(&both, "rack", "later").await;
     release(&db, "x").await;
@@ -70,7 +71,7 @@ pub async fn a_node_in_several_groups_gets_all_slots_at_once_or_none(bench: Benc
     assert_eq!(holders(&both, "db").await, [""; 0]);
 }
 
-pub async fn nodes_in_crossing_groups_never_block_each_other_for_ever(bench: Bench) {
+pub async fn nodes_in_overlapping_groups_never_deadlock(bench: Bench) {
     let rings = [["a", "b"], ["b", "c"], ["c", "a"]];
     let mut tasks = tokio::task::JoinSet::new();
     for node in 0..6 {
@@ -86,18 +87,18 @@ pub async fn nodes_in_crossing_groups_never_block_each_other_for_ever(bench: Ben
             }
         });
     }
-    within("all have had it three times", tasks.join_all()).await;
+    within("every node has held its slots three times", tasks.join_all()).await;
 }
 
-pub async fn who_holds_only_a_part_gives_it_back_before_it_waits(bench: Bench) {
+pub async fn a_partial_holder_releases_its_slots_before_it_waits(bench: Bench) {
     let (rack, db) = (bench.store().in_groups(&["rack"]), bench.store().in_groups(&["db"]));
     let both = bench.store().in_groups(&["db", "rack"]);
     acquire(&both, "a").await;
     db.admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    assert_eq!(both.held("a", "nonce-a").await.unwrap(), None, "a part is not the whole");
+    assert_eq!(both.held("a", "nonce-a").await.unwrap(), None, "holding only some slots does not count as held");
     acquire(&db, "x").await;
     let again = start(both.clone(), claim("a"));
-    eventually("a gives the rack's slot back", || async {
+    eventually("a releases its slot in rack", || async {
         holders(&rack, "rack").await.is_empty().then_some(())
     })
     .await;
@@ -105,12 +106,12 @@ pub async fn who_holds_only_a_part_gives_it_back_before_it_waits(bench: Bench) {
     release(&db, "x").await;
     again.token().await;
     db.admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    assert!(both.leave("a", "nonce-a").await.unwrap().is_some(), "told of the part it holds");
+    assert!(both.leave("a", "nonce-a").await.unwrap().is_some(), "leaving reports the remaining slot");
     release(&both, "a").await;
     assert_eq!(holders(&both, "rack").await, [""; 0]);
 }
 
-pub async fn a_settle_time_keeps_each_group_that_was_left(bench: Bench) {
+pub async fn the_settle_time_applies_to_every_released_group(bench: Bench) {
     let both = bench.store().in_groups(&["db", "rack"]);
     acquire(&both, "a").await;
     both.release("a", "nonce-a", Duration::from_secs(2)).await.unwrap();
@@ -121,7 +122,7 @@ pub async fn a_settle_time_keeps_each_group_that_was_left(bench: Bench) {
     assert!(!view(&both, "rack").await.settling);
 }
 
-pub async fn a_halt_for_a_while_ends_by_itself(bench: Bench) {
+pub async fn a_timed_halt_expires(bench: Bench) {
     let lock = bench.store();
     assert!(lock.admin(&halt_for(2)).await.unwrap().slots.halt.is_some());
     let waiter = start(lock.clone(), claim("a"));
@@ -131,12 +132,12 @@ pub async fn a_halt_for_a_while_ends_by_itself(bench: Bench) {
     assert_eq!(lock.view().await.unwrap().slots.halt, None);
     release(&lock, "a").await;
     lock.admin(&halt_for(1)).await.unwrap();
-    eventually("that halt is over", || async {
+    eventually("the halt expires", || async {
         lock.view().await.unwrap().slots.halt.is_none().then_some(())
     })
     .await;
     let again = lock.admin(&halt_for(3600)).await.unwrap().slots.halt;
-    let again = again.expect("a halt that is over does not stand in the way of the next");
+    let again = again.expect("an expired halt does not prevent a new one");
     let other = Halt { reason: "another".to_owned(), ..again.clone() };
     assert!(lock.admin(&AdminOp::EndHalt(other)).await.unwrap().slots.halt.is_some());
     assert_eq!(lock.admin(&AdminOp::EndHalt(again)).await.unwrap().slots.halt, None);
@@ -146,7 +147,7 @@ pub async fn a_halt_for_a_while_ends_by_itself(bench: Bench) {
     acquire(&lock, "a").await;
 }
 
-pub async fn a_halt_for_a_while_holds_back_a_head_that_waits_already(bench: Bench) {
+pub async fn a_timed_halt_blocks_a_node_that_is_already_queued(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "x").await;
     let head = start(lock.clone(), claim("a"));
@@ -164,7 +165,7 @@ pub async fn a_halt_for_a_while_holds_back_a_head_that_waits_already(bench: Benc
     next.token().await;
 }
 
-pub async fn what_happened_is_told_in_order(bench: Bench) {
+pub async fn the_history_lists_changes_in_order(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "a").await;
     lock.admin(&AdminOp::SetMax(2)).await.unwrap();
@@ -192,7 +193,7 @@ pub async fn what_happened_is_told_in_order(bench: Bench) {
     assert_eq!(lock.store.history("other").await.unwrap(), []);
 }
 
-pub async fn an_overdue_mark_is_made_once_and_only_on_this_very_holder(bench: Bench) {
+pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "a").await;
     let overdue = |nonce: &str| AdminOp::MarkOverdue { node: "a".into(), nonce: nonce.into() };
@@ -208,10 +209,10 @@ pub async fn an_overdue_mark_is_made_once_and_only_on_this_very_holder(bench: Be
     assert!(matches!(refused, Err(StoreError::Refused(_))), "an overdue holder still counts");
     release(&lock, "a").await;
     acquire(&lock, "a").await;
-    assert!(!lock.view().await.unwrap().slots.holders[0].overdue, "the next stay begins again");
+    assert!(!lock.view().await.unwrap().slots.holders[0].overdue, "a new acquisition is not overdue");
 }
 
-pub async fn every_group_that_was_used_is_known(bench: Bench) {
+pub async fn every_used_group_is_listed(bench: Bench) {
     let lock = bench.store();
     assert_eq!(lock.store.groups().await.unwrap(), [""; 0]);
     acquire(&lock.clone().in_groups(&["db", "rack"]), "a").await;

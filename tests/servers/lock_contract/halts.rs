@@ -1,4 +1,4 @@
-//! Several halts of one group: each ends separately.
+//! Contract tests for groups with several halts, each of which ends separately.
 
 use jiff::SignedDuration;
 use lockkeeper_core::lock::{
@@ -42,7 +42,8 @@ fn resume(by: &str) -> Change {
     Change { op: AdminOp::Resume, by: by.to_owned(), reason: String::new() }
 }
 
-/// Makes `changes` in a new group, by the protocol of the bench.
+/// Applies `changes` to a new group through the bench's own protocol, and returns a client of that
+/// group.
 async fn group_after(bench: &Bench, number: usize, changes: &[Change]) -> Lock {
     let lock = bench.store().in_groups(&[&format!("case-{number}")]);
     for change in changes {
@@ -55,7 +56,7 @@ async fn reasons(lock: &Lock) -> Vec<String> {
     lock.view().await.unwrap().slots.halts().map(|halt| halt.reason.clone()).collect()
 }
 
-pub async fn each_resume_lifts_one_halt_and_failures_last(bench: Bench) {
+pub async fn each_resume_lifts_one_halt_and_failure_halts_last(bench: Bench) {
     let failed_reboot = || halt("web-1", "web-1", None, None);
     let cases: [(Vec<Change>, &[&str]); 14] = [
         (vec![failure("web-1"), deploy(None), resume(SCRIPT)], &["web-1"]),
@@ -70,7 +71,7 @@ pub async fn each_resume_lifts_one_halt_and_failures_last(bench: Bench) {
         (vec![deploy(None), sale(None), resume(SCRIPT)], &["sale"]),
         (vec![sale(None), halt(ADMIN, "backup", None, None), resume(ADMIN)], &["sale"]),
         (vec![sale(Some(HOUR)), deploy(Some(2 * HOUR)), resume(SCRIPT)], &["sale"]),
-        // A machine that is accepted lifts its own halt.
+        // When a machine's failed update is accepted, the machine lifts its own halt.
         (vec![failure("web-1"), sale(Some(HOUR)), resume("web-1")], &["sale"]),
         (vec![failure("web-1"), failure("web-2"), resume("web-1")], &["web-2"]),
     ];
@@ -86,7 +87,7 @@ pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
         (vec![sale(Some(HOUR)), deploy(Some(1))], &["sale"]),
         (vec![failure("web-1"), deploy(Some(1))], &["web-1"]),
         (vec![deploy(Some(1)), failure("web-1")], &["web-1"]),
-        // The short halt does not inherit the time of the one that was lifted.
+        // The short halt must not inherit the time limit of the halt that was lifted.
         (vec![deploy(Some(2)), sale(Some(HOUR)), resume(ADMIN)], &[]),
     ];
     let mut locks = Vec::new();
@@ -119,7 +120,8 @@ async fn a_resume_whose_reply_is_lost_lifts_one_halt() {
     assert_eq!(reasons(&lock).await, ["web-1"]);
 }
 
-/// Version 0.1 reads the field `halt` and the key `halt`, and writes back only the fields that it knows.
+/// Version 0.1 reads only the `halt` field and the `halt` key, and drops unknown fields when it
+/// writes.
 #[tokio::test]
 async fn version_0_1_sees_the_longest_halt_and_keeps_it_when_it_writes() {
     let bench = Bench::etcd().await;

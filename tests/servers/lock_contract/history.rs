@@ -1,4 +1,4 @@
-//! What really happened: every revision etcd kept, replayed and checked.
+//! Replays every revision that etcd has stored, and checks the lock's invariants on the result.
 
 use etcd_client::{Client, WatchOptions};
 use support::{
@@ -8,10 +8,10 @@ use support::{
 
 use super::bench::PREFIX;
 
-/// Replays the group's history and answers who was admitted, in order.
+/// Replays and checks the lock's history, and returns the admissions in order.
 ///
 /// # Panics
-/// When a promise was broken.
+/// If the history violates an invariant of the lock.
 pub async fn replay(client: &mut Client) -> Vec<Admission> {
     let trace = revisions(client).await;
     match check(PREFIX, &trace, Rules::default()) {
@@ -20,7 +20,7 @@ pub async fn replay(client: &mut Client) -> Vec<Admission> {
     }
 }
 
-/// Every revision of our keys until now.
+/// Returns all revisions so far of the keys under `PREFIX`.
 async fn revisions(client: &mut Client) -> Trace {
     let end = format!("{PREFIX}/end-of-test");
     let last = client.put(end, "", None).await.unwrap().header().unwrap().revision();
@@ -29,7 +29,7 @@ async fn revisions(client: &mut Client) -> Trace {
     let mut found = Trace::new();
     while found.keys().next_back().is_none_or(|newest| *newest < last) {
         let answer = within("history", stream.message()).await.unwrap().expect("history");
-        assert!(!answer.canceled(), "history is gone");
+        assert!(!answer.canceled(), "etcd cancelled the watch, so the history is unavailable");
         take(&mut found, answer.events());
     }
     found

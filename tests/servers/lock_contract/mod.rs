@@ -1,4 +1,5 @@
-//! What every store of the reboot semaphore promises, and what etcd's must survive.
+//! Contract tests that every store of the reboot lock must pass, and fault tests for the etcd
+//! store.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -18,7 +19,7 @@ mod history;
 mod polling;
 mod promises;
 
-/// Runs every promise on every store.
+/// Generates a test for each listed contract function on each kind of store.
 macro_rules! contract {
     ($($promises:ident::$promise:ident)*) => {
         mod with_etcd {
@@ -29,19 +30,19 @@ macro_rules! contract {
                 }
             )*
         }
-        mod with_etcd_that_asks_for_certificates {
+        mod with_tls_etcd {
             $(
                 #[tokio::test]
                 async fn $promise() {
-                    super::$promises::$promise(super::bench::Bench::fenced().await).await;
+                    super::$promises::$promise(super::bench::Bench::tls_etcd().await).await;
                 }
             )*
         }
-        mod with_etcd_that_answers_only_its_root {
+        mod with_restricted_etcd {
             $(
                 #[tokio::test]
                 async fn $promise() {
-                    super::$promises::$promise(super::bench::Bench::guarded().await).await;
+                    super::$promises::$promise(super::bench::Bench::restricted_etcd().await).await;
                 }
             )*
         }
@@ -64,15 +65,16 @@ macro_rules! contract {
     };
 }
 
-/// Runs every promise that FleetLock has words for through a hub, over each store it may have.
+/// Generates tests that run each listed contract function through a hub, on both of the hub's
+/// stores. Only operations that FleetLock supports can be tested this way.
 macro_rules! fleetlock_contract {
     ($($promises:ident::$promise:ident)*) => {
         mod with_a_hub_over_etcd {
             $(
                 #[tokio::test]
                 async fn $promise() {
-                    let behind = super::bench::Bench::etcd().await;
-                    super::$promises::$promise(super::bench::Bench::hub(behind).await).await;
+                    let backend = super::bench::Bench::etcd().await;
+                    super::$promises::$promise(super::bench::Bench::hub(backend).await).await;
                 }
             )*
         }
@@ -80,8 +82,8 @@ macro_rules! fleetlock_contract {
             $(
                 #[tokio::test]
                 async fn $promise() {
-                    let behind = super::bench::Bench::database();
-                    super::$promises::$promise(super::bench::Bench::hub(behind).await).await;
+                    let backend = super::bench::Bench::database();
+                    super::$promises::$promise(super::bench::Bench::hub(backend).await).await;
                 }
             )*
         }
@@ -89,55 +91,55 @@ macro_rules! fleetlock_contract {
 }
 
 contract! {
-    promises::never_more_than_max_hold_at_once
+    promises::holders_never_exceed_max
     promises::first_come_first_served
-    promises::acquiring_again_answers_the_same_slot
+    promises::acquiring_again_returns_the_same_token
     promises::a_second_machine_with_the_same_node_id_is_refused
-    promises::releasing_what_is_not_ours_writes_nothing
-    promises::a_halted_group_admits_nobody_until_it_is_resumed
-    promises::a_raised_max_admits_the_next_at_once
-    promises::a_lowered_max_keeps_its_holders_and_admits_nobody
-    promises::a_slot_taken_away_by_an_admin_is_no_error_for_its_holder
-    promises::a_slot_taken_by_hand_is_waited_for
-    promises::an_admins_change_that_is_already_made_writes_nothing
-    promises::who_leaves_while_waiting_does_not_block_the_queue
-    promises::an_acquire_dropped_anywhere_never_keeps_a_slot_after_leave
-    promises::nobody_is_admitted_while_the_group_settles
-    promises::what_nodes_publish_is_what_others_read
+    promises::releasing_an_unheld_slot_writes_nothing
+    promises::a_halted_group_admits_no_node_until_resumed
+    promises::raising_max_admits_the_next_waiter_immediately
+    promises::lowering_max_keeps_the_holders_and_admits_no_new_node
+    promises::releasing_after_a_forced_unlock_succeeds
+    promises::a_node_waits_for_a_manual_lock_on_its_id
+    promises::a_redundant_admin_change_writes_nothing
+    promises::a_waiter_that_leaves_does_not_block_the_queue
+    promises::a_cancelled_acquire_keeps_no_slot_after_leaving
+    promises::no_node_is_admitted_during_the_settle_time
+    promises::published_records_are_visible_to_other_nodes
     groups::a_node_in_several_groups_gets_all_slots_at_once_or_none
-    groups::nodes_in_crossing_groups_never_block_each_other_for_ever
-    groups::who_holds_only_a_part_gives_it_back_before_it_waits
-    groups::a_settle_time_keeps_each_group_that_was_left
-    groups::a_halt_for_a_while_ends_by_itself
-    groups::a_halt_for_a_while_holds_back_a_head_that_waits_already
-    groups::what_happened_is_told_in_order
-    groups::an_overdue_mark_is_made_once_and_only_on_this_very_holder
-    groups::every_group_that_was_used_is_known
-    halts::each_resume_lifts_one_halt_and_failures_last
+    groups::nodes_in_overlapping_groups_never_deadlock
+    groups::a_partial_holder_releases_its_slots_before_it_waits
+    groups::the_settle_time_applies_to_every_released_group
+    groups::a_timed_halt_expires
+    groups::a_timed_halt_blocks_a_node_that_is_already_queued
+    groups::the_history_lists_changes_in_order
+    groups::the_overdue_mark_is_set_once_and_only_on_the_matching_holder
+    groups::every_used_group_is_listed
+    halts::each_resume_lifts_one_halt_and_failure_halts_last
     halts::each_time_limit_ends_only_its_own_halt
-    polling::a_refused_poll_of_a_ticket_holder_writes_nothing
-    polling::who_no_longer_polls_leaves_the_queue
-    polling::pollers_and_waiters_stand_in_one_queue
+    polling::polling_again_while_queued_writes_nothing
+    polling::a_client_that_stops_polling_leaves_the_queue
+    polling::pollers_and_waiters_share_one_queue
     polling::any_text_can_be_the_id_of_a_poller
 }
 
 fleetlock_contract! {
-    promises::never_more_than_max_hold_at_once
+    promises::holders_never_exceed_max
     promises::first_come_first_served
-    promises::acquiring_again_answers_the_same_slot
-    promises::a_halted_group_admits_nobody_until_it_is_resumed
-    promises::a_raised_max_admits_the_next_at_once
-    promises::a_lowered_max_keeps_its_holders_and_admits_nobody
-    promises::a_slot_taken_away_by_an_admin_is_no_error_for_its_holder
-    promises::a_slot_taken_by_hand_is_waited_for
-    promises::an_admins_change_that_is_already_made_writes_nothing
-    halts::each_resume_lifts_one_halt_and_failures_last
+    promises::acquiring_again_returns_the_same_token
+    promises::a_halted_group_admits_no_node_until_resumed
+    promises::raising_max_admits_the_next_waiter_immediately
+    promises::lowering_max_keeps_the_holders_and_admits_no_new_node
+    promises::releasing_after_a_forced_unlock_succeeds
+    promises::a_node_waits_for_a_manual_lock_on_its_id
+    promises::a_redundant_admin_change_writes_nothing
+    halts::each_resume_lifts_one_halt_and_failure_halts_last
     halts::each_time_limit_ends_only_its_own_halt
-    fleetlock::an_id_that_an_agent_uses_is_refused
-    fleetlock::releasing_what_is_not_held_writes_nothing
-    fleetlock::who_leaves_while_waiting_does_not_block_the_queue
-    fleetlock::an_acquire_dropped_anywhere_keeps_no_slot_after_leave
-    fleetlock::nobody_is_admitted_while_the_group_settles
+    fleetlock::an_id_used_by_a_direct_agent_is_refused
+    fleetlock::releasing_an_unheld_slot_writes_nothing
+    fleetlock::a_waiter_that_leaves_does_not_block_the_queue
+    fleetlock::a_cancelled_acquire_keeps_no_slot_after_leaving
+    fleetlock::no_node_is_admitted_during_the_settle_time
     fleetlock::agents_and_fleetlock_clients_wait_in_one_queue
-    fleetlock::what_the_protocol_has_no_words_for_is_an_error_and_not_a_guess
+    fleetlock::operations_that_fleetlock_lacks_return_errors
 }

@@ -1,4 +1,4 @@
-//! What every store promises to those who ask again and again instead of waiting.
+//! Contract tests for clients that poll for a slot instead of blocking in `acquire`.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn poll(lock: &Lock, node: &str, ttl: Duration) -> Polled {
     lock.store.poll("default", &claim(node), ttl).await.unwrap()
 }
 
-/// How many are before a poller that has to wait.
+/// Polls for `node`, which must not be admitted, and returns the number of waiters ahead of it.
 async fn ahead(lock: &Lock, node: &str) -> u64 {
     match poll(lock, node, MINUTE).await {
         Polled::Waiting { ahead, .. } => ahead,
@@ -34,13 +34,13 @@ fn holders(view: &SlotsView) -> Vec<&str> {
     view.slots.holders.iter().map(|h| h.node.as_str()).collect()
 }
 
-pub async fn a_refused_poll_of_a_ticket_holder_writes_nothing(bench: Bench) {
+pub async fn polling_again_while_queued_writes_nothing(bench: Bench) {
     let lock = bench.store();
     let Polled::Granted(token) = poll(&lock, "a", MINUTE).await else { panic!("a slot is free") };
     assert_eq!((ahead(&lock, "b").await, ahead(&lock, "c").await), (0, 1));
     let mark = bench.mark().await;
     for _ in 0..3 {
-        assert_eq!(poll(&lock, "a", MINUTE).await, Polled::Granted(token), "its holder asks again");
+        assert_eq!(poll(&lock, "a", MINUTE).await, Polled::Granted(token), "the holder polls again");
         assert_eq!(ahead(&lock, "c").await, 1);
         let Polled::Waiting { ahead, view } = poll(&lock, "b", MINUTE).await else { panic!() };
         let own: Vec<_> = view.queue.iter().map(|ticket| ticket.node.as_str()).collect();
@@ -50,18 +50,18 @@ pub async fn a_refused_poll_of_a_ticket_holder_writes_nothing(bench: Bench) {
     assert_eq!(bench.mark().await, mark);
     assert!(depart(&lock, "a").await && !depart(&lock, "a").await);
     assert_eq!(ahead(&lock, "c").await, 1, "b was first");
-    assert!(!depart(&lock, "b").await, "it had a ticket only");
+    assert!(!depart(&lock, "b").await, "b had a ticket but no slot");
     assert!(matches!(poll(&lock, "c", MINUTE).await, Polled::Granted(_)));
 }
 
-pub async fn who_no_longer_polls_leaves_the_queue(bench: Bench) {
+pub async fn a_client_that_stops_polling_leaves_the_queue(bench: Bench) {
     let lock = bench.store();
     poll(&lock, "a", MINUTE).await;
     poll(&lock, "gone", Duration::from_secs(1)).await;
     poll(&lock, "b", MINUTE).await;
     let last = start(bench.store(), claim("c"));
     assert!(depart(&lock, "a").await);
-    eventually("the one that is gone has lost its place", || async {
+    eventually("the ticket of the absent client expires", || async {
         matches!(poll(&lock, "b", MINUTE).await, Polled::Granted(_)).then_some(())
     })
     .await;
@@ -70,14 +70,14 @@ pub async fn who_no_longer_polls_leaves_the_queue(bench: Bench) {
     last.token().await;
 }
 
-pub async fn pollers_and_waiters_stand_in_one_queue(bench: Bench) {
+pub async fn pollers_and_waiters_share_one_queue(bench: Bench) {
     let lock = bench.store();
     poll(&lock, "x", MINUTE).await;
     assert_eq!(ahead(&lock, "p1").await, 0);
     let waiter = queue(&bench, "w").await;
     assert_eq!(ahead(&lock, "p2").await, 2);
     depart(&lock, "x").await;
-    assert!(waiter.waits(), "p1 is before it");
+    assert!(waiter.waits(), "p1 is ahead of w");
     assert_eq!(ahead(&lock, "p2").await, 2);
     assert!(matches!(poll(&lock, "p1", MINUTE).await, Polled::Granted(_)));
     depart(&lock, "p1").await;
@@ -99,10 +99,10 @@ pub async fn any_text_can_be_the_id_of_a_poller(bench: Bench) {
         assert!(lock.held(id, &format!("nonce-{id}")).await.unwrap().is_some());
         assert!(!depart(&lock, &format!("{id}2")).await && depart(&lock, id).await);
     }
-    within("nothing is left in the way", lock.acquire(&claim("z"), |_| {})).await.unwrap();
+    within("z is admitted after all pollers have left", lock.acquire(&claim("z"), |_| {})).await.unwrap();
 }
 
-/// Only the transaction that admits `a` has this in it.
+/// Proxy trigger: a byte sequence found only in the transaction that admits node `a`.
 const ADMISSION_OF_A: &str = r#""holders":[{"node":"a""#;
 
 #[tokio::test]
@@ -115,10 +115,10 @@ async fn an_admission_that_arrives_after_its_poller_departed_is_void() {
         let lock = lock.clone();
         async move { poll(&lock, "a", MINUTE).await }
     });
-    eventually("the admission is under way", || async { proxy.happened().then_some(()) }).await;
+    eventually("the proxy holds the admission", || async { proxy.happened().then_some(()) }).await;
     polling.abort();
     assert!(polling.await.unwrap_err().is_cancelled());
-    let departed = eventually("a departs, over another connection", || async {
+    let departed = eventually("a ends its claim over another connection", || async {
         lock.store.depart("default", "a", "nonce-a", Duration::ZERO).await.ok()
     });
     assert!(!departed.await);
@@ -127,7 +127,7 @@ async fn an_admission_that_arrives_after_its_poller_departed_is_void() {
     };
     let before = handled().await;
     proxy.let_go();
-    eventually("etcd has decided", || async { (handled().await > before).then_some(()) }).await;
+    eventually("etcd processes the delayed transaction", || async { (handled().await > before).then_some(()) }).await;
     assert_eq!(holders(&bench.store().view().await.unwrap()), [""; 0]);
 }
 
@@ -137,7 +137,7 @@ async fn an_admission_whose_reply_is_lost_is_found_again_by_the_same_poll() {
     let Bench::Etcd(cluster) = &bench else { panic!() };
     let proxy = Proxy::to(cluster.address(0), ADMISSION_OF_A, Fault::LoseReplies).await;
     let lock = etcd_store(&[proxy.url()]);
-    let Polled::Granted(token) = within("a", poll(&lock, "a", MINUTE)).await else { panic!() };
+    let Polled::Granted(token) = within("the poll returns", poll(&lock, "a", MINUTE)).await else { panic!() };
     assert!(proxy.happened());
     assert_eq!(bench.store().held("a", "nonce-a").await.unwrap(), Some(token));
     assert_eq!(bench.store().store.history("default").await.unwrap().len(), 1, "admitted once");

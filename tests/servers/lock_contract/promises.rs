@@ -1,4 +1,5 @@
-//! The promises. Each runs on a fresh store of each kind.
+//! The basic guarantees of the lock: mutual exclusion, fairness and admin operations. Each test
+//! runs on a fresh store of every kind.
 
 use std::{
     future::Future as _,
@@ -39,7 +40,7 @@ fn waiters(view: &SlotsView) -> Vec<&str> {
     view.queue.iter().map(|t| t.node.as_str()).collect()
 }
 
-pub async fn never_more_than_max_hold_at_once(bench: Bench) {
+pub async fn holders_never_exceed_max(bench: Bench) {
     bench.store().admin(&AdminOp::SetMax(2)).await.unwrap();
     let holding = Arc::new(AtomicUsize::new(0));
     let pair = Arc::new(Barrier::new(2));
@@ -52,7 +53,7 @@ pub async fn never_more_than_max_hold_at_once(bench: Bench) {
                 acquire(&store, &claim(&node)).await.unwrap();
                 assert!(holding.fetch_add(1, Ordering::SeqCst) < 2);
                 if round == 0 {
-                    // Two do hold at once.
+                    // The barrier proves that two nodes can hold slots at the same time.
                     pair.wait().await;
                 }
                 assert!(store.view().await.unwrap().slots.holders.len() <= 2);
@@ -61,7 +62,7 @@ pub async fn never_more_than_max_hold_at_once(bench: Bench) {
             }
         });
     }
-    within("all have had it three times", tasks.join_all()).await;
+    within("every node has held a slot three times", tasks.join_all()).await;
     let view = bench.store().view().await.unwrap();
     assert_eq!((view.slots.holders.len(), view.queue.len()), (0, 0));
 }
@@ -69,7 +70,7 @@ pub async fn never_more_than_max_hold_at_once(bench: Bench) {
 pub async fn first_come_first_served(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
-    // Not in the order of their names.
+    // Enqueue in an order that differs from the alphabetical one.
     let mut line = Vec::new();
     for node in ["c", "a", "d", "b"] {
         line.push(queue(&bench, node).await);
@@ -80,14 +81,14 @@ pub async fn first_come_first_served(bench: Bench) {
     for waiter in line {
         let node = waiter.node.clone();
         let token = waiter.token().await;
-        assert!(token > last_token, "tokens grow");
+        assert!(token > last_token, "fencing tokens increase");
         last_token = token;
         assert_eq!(holders(&store.view().await.unwrap()), [node.as_str()]);
         release(&store, &node).await;
     }
 }
 
-pub async fn acquiring_again_answers_the_same_slot(bench: Bench) {
+pub async fn acquiring_again_returns_the_same_token(bench: Bench) {
     let store = bench.store();
     assert_eq!(store.held("a", "nonce-a").await.unwrap(), None);
     store.admin(&AdminOp::SetMax(2)).await.unwrap();
@@ -120,7 +121,7 @@ pub async fn a_second_machine_with_the_same_node_id_is_refused(bench: Bench) {
     b.token().await;
 }
 
-pub async fn releasing_what_is_not_ours_writes_nothing(bench: Bench) {
+pub async fn releasing_an_unheld_slot_writes_nothing(bench: Bench) {
     let store = bench.store();
     release(&store, "nobody").await;
     acquire(&store, &claim("a")).await.unwrap();
@@ -138,7 +139,7 @@ pub async fn releasing_what_is_not_ours_writes_nothing(bench: Bench) {
     assert_eq!(bench.mark().await, mark, "the second release finds nothing to do");
 }
 
-pub async fn a_halted_group_admits_nobody_until_it_is_resumed(bench: Bench) {
+pub async fn a_halted_group_admits_no_node_until_resumed(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     let mut first = queue(&bench, "b").await;
@@ -160,7 +161,7 @@ pub async fn a_halted_group_admits_nobody_until_it_is_resumed(bench: Bench) {
     second.token().await;
 }
 
-pub async fn a_raised_max_admits_the_next_at_once(bench: Bench) {
+pub async fn raising_max_admits_the_next_waiter_immediately(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     let next = queue(&bench, "a").await;
@@ -171,7 +172,7 @@ pub async fn a_raised_max_admits_the_next_at_once(bench: Bench) {
     assert_eq!(holders(&store.view().await.unwrap()), ["a", "x"]);
 }
 
-pub async fn a_lowered_max_keeps_its_holders_and_admits_nobody(bench: Bench) {
+pub async fn lowering_max_keeps_the_holders_and_admits_no_new_node(bench: Bench) {
     let store = bench.store();
     store.admin(&AdminOp::SetMax(2)).await.unwrap();
     acquire(&store, &claim("x")).await.unwrap();
@@ -180,7 +181,7 @@ pub async fn a_lowered_max_keeps_its_holders_and_admits_nobody(bench: Bench) {
     assert_eq!(holders(&lowered), ["x", "y"]);
     let mut next = queue(&bench, "a").await;
     release(&store, "x").await;
-    next.told("a sees that x has gone", |news| {
+    next.told("a sees that x has released its slot", |news| {
         news.as_ref().ok().filter(|view| holders(view) == ["y"]).map(|_| ())
     })
     .await;
@@ -189,7 +190,7 @@ pub async fn a_lowered_max_keeps_its_holders_and_admits_nobody(bench: Bench) {
     next.token().await;
 }
 
-pub async fn a_slot_taken_away_by_an_admin_is_no_error_for_its_holder(bench: Bench) {
+pub async fn releasing_after_a_forced_unlock_succeeds(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
     let next = queue(&bench, "b").await;
@@ -202,7 +203,7 @@ pub async fn a_slot_taken_away_by_an_admin_is_no_error_for_its_holder(bench: Ben
     assert_eq!(holders(&store.view().await.unwrap()), ["b"]);
 }
 
-pub async fn a_slot_taken_by_hand_is_waited_for(bench: Bench) {
+pub async fn a_node_waits_for_a_manual_lock_on_its_id(bench: Bench) {
     let store = bench.store();
     store.admin(&AdminOp::SetMax(2)).await.unwrap();
     let by_hand = Holder { nonce: String::new(), reason: "new disk".into(), ..claim("a") };
@@ -220,7 +221,7 @@ pub async fn a_slot_taken_by_hand_is_waited_for(bench: Bench) {
     assert!(matches!(refused, Err(StoreError::Refused(Refusal::Full { max: 2 }))));
 }
 
-pub async fn an_admins_change_that_is_already_made_writes_nothing(bench: Bench) {
+pub async fn a_redundant_admin_change_writes_nothing(bench: Bench) {
     let store = bench.store();
     store.admin(&AdminOp::SetMax(3)).await.unwrap();
     store.admin(&halt()).await.unwrap();
@@ -231,7 +232,7 @@ pub async fn an_admins_change_that_is_already_made_writes_nothing(bench: Bench) 
     assert_eq!(bench.mark().await, mark);
 }
 
-pub async fn who_leaves_while_waiting_does_not_block_the_queue(bench: Bench) {
+pub async fn a_waiter_that_leaves_does_not_block_the_queue(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     let first = queue(&bench, "a").await;
@@ -241,13 +242,13 @@ pub async fn who_leaves_while_waiting_does_not_block_the_queue(bench: Bench) {
     assert_eq!(store.leave("a", "nonce-a").await.unwrap(), None);
     assert_eq!(waiters(&store.view().await.unwrap()), ["b"]);
     assert_eq!(store.leave("b", "other").await.unwrap(), None);
-    assert_eq!(waiters(&store.view().await.unwrap()), ["b"], "not with another's nonce");
+    assert_eq!(waiters(&store.view().await.unwrap()), ["b"], "leaving with a wrong nonce has no effect");
     release(&store, "x").await;
     second.token().await;
-    assert!(store.leave("b", "nonce-b").await.unwrap().is_some(), "told that it holds a slot");
+    assert!(store.leave("b", "nonce-b").await.unwrap().is_some(), "leaving reports the held slot");
 }
 
-pub async fn an_acquire_dropped_anywhere_never_keeps_a_slot_after_leave(bench: Bench) {
+pub async fn a_cancelled_acquire_keeps_no_slot_after_leaving(bench: Bench) {
     let (store, other) = (bench.store(), bench.store());
     for polls in 1.. {
         let admitted = drop_after(&store, &claim("a"), polls).await;
@@ -255,7 +256,7 @@ pub async fn an_acquire_dropped_anywhere_never_keeps_a_slot_after_leave(bench: B
         assert_eq!(store.held("a", "nonce-a").await.unwrap(), held);
         assert!(held.is_some() || !admitted);
         release(&store, "a").await;
-        // A slot or a ticket left behind would keep the next one waiting.
+        // A leaked slot or ticket would block the next node.
         acquire(&other, &claim("b")).await.unwrap();
         assert_eq!(holders(&other.view().await.unwrap()), ["b"]);
         release(&other, "b").await;
@@ -265,7 +266,8 @@ pub async fn an_acquire_dropped_anywhere_never_keeps_a_slot_after_leave(bench: B
     }
 }
 
-/// Polls an acquire so many times, then drops it; whether it was admitted by then.
+/// Polls an `acquire` future up to `polls` times, then drops it. Returns whether it had succeeded
+/// by then.
 async fn drop_after(store: &Lock, claim: &Holder, polls: usize) -> bool {
     let mut acquire = pin!(store.acquire(claim, |_| {}));
     let mut left = polls;
@@ -280,7 +282,7 @@ async fn drop_after(store: &Lock, claim: &Holder, polls: usize) -> bool {
     within("the acquire is polled", limited).await
 }
 
-pub async fn nobody_is_admitted_while_the_group_settles(bench: Bench) {
+pub async fn no_node_is_admitted_during_the_settle_time(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
     let next = queue(&bench, "b").await;
@@ -288,7 +290,8 @@ pub async fn nobody_is_admitted_while_the_group_settles(bench: Bench) {
     is_admitted_after_settling(&store, next).await;
 }
 
-/// The slot was just given back with a settle time.
+/// Asserts that `next` is admitted only after the settle time. The slot must have just been
+/// released with a settle time.
 pub async fn is_admitted_after_settling(store: &Lock, mut next: Waiter) {
     assert!(store.view().await.unwrap().settling);
     next.told("b sees that the group settles", |news| {
@@ -300,7 +303,7 @@ pub async fn is_admitted_after_settling(store: &Lock, mut next: Waiter) {
     assert!(!store.view().await.unwrap().settling);
 }
 
-pub async fn what_nodes_publish_is_what_others_read(bench: Bench) {
+pub async fn published_records_are_visible_to_other_nodes(bench: Bench) {
     let record = |text: &str| NodeRecord {
         name: "web-1".into(),
         phase: "steady".into(),

@@ -1,4 +1,5 @@
-//! Carrying the locks of locksmith and airlock over, with `rebootctl migrate` as it is called.
+//! Runs `rebootctl migrate` as a process to import the locks of locksmith and airlock from a real
+//! etcd.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod neighbours;
@@ -32,7 +33,8 @@ const LOCKSMITH: &str = "coreos.com/updateengine/rebootlock";
 const MACHINES: [&str; 2] =
     ["00112233445566778899aabbccddeeff", "1111111111114111a111111111111111"];
 
-/// One etcd with both APIs: theirs and ours.
+/// An etcd that holds both the lock to be migrated and lockkeeper's lock, and a configuration root
+/// that points to it.
 struct Fleet {
     etcd: Cluster,
     root: TempDir,
@@ -53,7 +55,7 @@ impl Fleet {
         Self::new(&["--enable-v2"]).await
     }
 
-    #[expect(clippy::disallowed_methods, reason = "runs the program as a person does")]
+    #[expect(clippy::disallowed_methods, reason = "runs the real binary")]
     async fn migrate(&self, arguments: &[&str]) -> (i32, String) {
         let mut program = Command::new(env!("CARGO_BIN_EXE_rebootctl"));
         program.arg("migrate").args(arguments).args(["--endpoint", &self.etcd.endpoints()[0]]);
@@ -62,7 +64,8 @@ impl Fleet {
         (output.status.code().unwrap(), text + &String::from_utf8(output.stderr).unwrap())
     }
 
-    /// As locksmith does it: the v2 API, and the key is made only if it is not there.
+    /// Creates a semaphore as locksmith does: through the v2 API, and only if the key does not
+    /// exist.
     async fn locksmith(&self, path: &str, value: &str) {
         locksmith(&self.etcd.endpoints()[0], path, value).await;
     }
@@ -72,7 +75,7 @@ impl Fleet {
         self.etcd.client().await.put(key, value, None).await.unwrap();
     }
 
-    /// Everything of theirs in v2, and the number of changes that v3 has seen.
+    /// Returns all v2 keys and the v3 revision, so that a test can detect any write.
     async fn print(&self) -> (String, i64) {
         let url = format!("{}/v2/keys/?recursive=true&sorted=true", self.etcd.endpoints()[0]);
         let body = http("GET", &url, "").await.split("\r\n\r\n").nth(1).unwrap().to_owned();
@@ -110,7 +113,7 @@ fn escaped(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat()
 }
 
-/// One plain request, head and body of the answer.
+/// Sends a form-encoded HTTP request, and returns the raw response with its headers.
 async fn http(method: &str, url: &str, form: &str) -> String {
     request(method, url, "Content-Type: application/x-www-form-urlencoded", form).await
 }
@@ -163,7 +166,7 @@ async fn locksmiths_lock_is_shown_carried_over_and_then_there_is_nothing_to_do()
 
     assert_eq!(fleet.migrate(&["locksmith"]).await, (0, plan));
     let after = fleet.print().await;
-    assert_eq!(after.0, before.0, "theirs is never written");
+    assert_eq!(after.0, before.0, "locksmith's keys are never written");
     let slots = fleet.view("default").await.slots;
     assert_eq!((slots.max, slots.holders.len()), (2, 2));
     for (id, machine) in ids.iter().zip(MACHINES) {

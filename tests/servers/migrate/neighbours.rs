@@ -1,4 +1,4 @@
-//! Who else updates a machine, by what is on it.
+//! Tests the detection of other automatic updaters from the files on a machine.
 
 use std::{fs, os::unix::fs::symlink};
 
@@ -54,7 +54,7 @@ async fn cron_apt_and_package_kit_and_snaps_are_found_by_what_they_would_do() {
     machine.write("var/lib/snapd/snaps/lxd_1.snap", "");
     machine.write("var/lib/PackageKit/offline-update-action", "reboot");
     let more = Neighbours { cron_apt: CronApt::Installs, snaps: true, ..quiet };
-    assert_eq!(found(&machine).await, more, "nothing leads into its update");
+    assert_eq!(found(&machine).await, more, "no offline update is pending without /system-update");
     symlink("/var/cache", machine.path("system-update")).unwrap();
     assert_eq!(found(&machine).await, Neighbours { package_kit: PackageKit::Waits, ..more });
     fs::create_dir_all(machine.path("etc/systemd/system")).unwrap();

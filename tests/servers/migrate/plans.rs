@@ -1,4 +1,4 @@
-//! What is to be done, as tables.
+//! Table-driven tests of the migration plan for locksmith and airlock semaphores.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,8 @@ fn halted() -> Here {
     here
 }
 
-/// The plan for one group, in words.
+/// Plans the migration of one group. Returns whether the plan refuses the group, and the plan as
+/// text.
 fn said(source: Source, key: &str, value: &str, here: Here) -> (bool, String) {
     let values = BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let found = source.read(&values, |id| (id == "M").then(|| "ours".to_owned()));

@@ -1,4 +1,5 @@
-//! unattended-upgrades' configuration, read with apt's own reader.
+//! Tests `rebootctl migrate unattended-upgrades`, which reads the existing configuration through
+//! apt's own parser.
 
 use std::{fs, path::PathBuf, process::Output};
 
@@ -28,7 +29,8 @@ macro_rules! shipped {
     };
 }
 
-/// What the package writes on each release, and the releases.
+/// For each distribution release: its name, the configuration files that unattended-upgrades ships,
+/// and its os-release.
 const SHIPPED: [(&str, [&str; 2], &str); 4] = [
     shipped!("debian-12", "ID=debian\nVERSION_CODENAME=bookworm\n"),
     shipped!("debian-13", "ID=debian\nVERSION_CODENAME=trixie\n"),
@@ -40,11 +42,13 @@ const DROP_IN: &str = "etc/lockkeeper/conf.d/20-unattended-upgrades.toml";
 const SWITCH: &str = "etc/apt/apt.conf.d/99lockkeeper";
 const REBOOTS: &str = "Unattended-Upgrade::Automatic-Reboot \"true\";\n";
 
-/// A machine with unattended-upgrades, of which apt reads only what is below its root.
+/// A temporary root directory with unattended-upgrades. apt is set up to read only files below that
+/// root.
 pub struct Machine(TempDir);
 
 impl Machine {
-    /// As Debian 12 comes, with more options in a file of the administrator's.
+    /// Creates a machine with Debian 12's defaults, and `extra_options` in a local apt
+    /// configuration file.
     pub fn new(more: &str) -> Self {
         Self::of(SHIPPED[0].1, more)
     }
@@ -79,12 +83,12 @@ impl Machine {
         fs::write(path, text).unwrap();
     }
 
-    /// The administrator's own configuration.
+    /// Writes `lockkeeper.toml`, the administrator's own configuration file.
     fn configure(&self, text: &str) {
         self.write("etc/lockkeeper/lockkeeper.toml", text);
     }
 
-    #[expect(clippy::disallowed_methods, reason = "runs the program as a person does")]
+    #[expect(clippy::disallowed_methods, reason = "runs the real binary")]
     pub fn migrate(&self, arguments: &[&str]) -> (i32, String) {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
         program.args(["migrate", "unattended-upgrades", "--config-root"]).arg(self.0.path());
@@ -107,8 +111,8 @@ impl Machine {
         lockkeeper_config::load(self.0.path()).unwrap().settings
     }
 
-    /// What apt itself says of an option.
-    #[expect(clippy::disallowed_methods, reason = "asks apt itself")]
+    /// Returns the value of an option as `apt-config shell` prints it.
+    #[expect(clippy::disallowed_methods, reason = "runs the real apt-config")]
     fn apt_says(&self, option: &str) -> String {
         let mut ask = std::process::Command::new("apt-config");
         ask.args(["shell", "IT", option]).env("APT_CONFIG", self.apt_config());
@@ -121,7 +125,7 @@ fn left(document: &Value) -> Vec<&str> {
     left.iter().map(|left| left["option"].as_str().unwrap()).collect()
 }
 
-/// Suite and codename as the archives of a release have them.
+/// Returns the Release metadata of an apt archive.
 fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> Release {
     Release {
         origin: origin.into(),
@@ -134,7 +138,8 @@ fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> Release {
     }
 }
 
-/// Archives, and whether unattended-upgrades takes packages from them as it is shipped.
+/// Returns sample archives for `release`, each with whether unattended-upgrades installs from it by
+/// default.
 fn archives(release: &str) -> Vec<(Release, bool)> {
     let debian = |name: &str| {
         let of = |suffix: &str, label| {
@@ -179,7 +184,7 @@ fn as_shipped_the_same_archives_are_taken_on_every_release() {
         assert_eq!(code, 0, "{text}");
         let toml = machine.drop_in().unwrap();
         let settings = machine.settings();
-        assert_eq!(settings.strategy, Strategy::Off, "nobody asked for reboots");
+        assert_eq!(settings.strategy, Strategy::Off, "automatic reboots were not enabled");
         let rules = Rules::of(&settings.packages.origins, Distribution::parse(os)).unwrap();
         for (archive, taken) in archives(release) {
             let releases = std::slice::from_ref(&archive);
@@ -187,7 +192,7 @@ fn as_shipped_the_same_archives_are_taken_on_every_release() {
                 Candidate { name: "a", arch: "all", version: "1", is_new: false, releases };
             assert_eq!(rules.objection(package).is_none(), taken, "{release}: {archive:?}");
         }
-        assert_eq!(machine.migrate(&[]).0, 0, "it finds its own file");
+        assert_eq!(machine.migrate(&[]).0, 0, "a rerun accepts the existing drop-in");
         assert_eq!(machine.drop_in().unwrap(), toml);
         let named = text.contains("DevRelease \"auto\"");
         assert_eq!(named, release.starts_with("ubuntu"), "{text}");
@@ -224,8 +229,8 @@ fn everything_arrives_and_the_rest_is_listed() {
     assert_eq!(document["still_on"], true);
     let settings = machine.settings();
     assert_eq!(settings.strategy, Strategy::Reboot);
-    assert_eq!(settings.blockers.battery, Battery::Wait, "its default");
-    assert_eq!(settings.download.on_metered, Metered::Wait, "its default");
+    assert_eq!(settings.blockers.battery, Battery::Wait, "the default of unattended-upgrades");
+    assert_eq!(settings.download.on_metered, Metered::Wait, "the default of unattended-upgrades");
     assert_eq!(settings.notify.mail_to, ["root"]);
     assert_eq!(settings.packages.old_kernels, OldKernels::Keep);
     assert_eq!(settings.packages.deny, ["linux-*", "libxen*", "xen*"]);
@@ -344,7 +349,7 @@ fn a_machine_is_not_left_without_any_updates() {
 fn everybody_can_read_what_is_written_whatever_the_umask() {
     use std::os::unix::fs::PermissionsExt as _;
     let machine = Machine::new(REBOOTS);
-    #[expect(clippy::disallowed_methods, reason = "runs the program as a careful person does")]
+    #[expect(clippy::disallowed_methods, reason = "runs the real binary with a strict umask")]
     let status = std::process::Command::new("sh")
         .args(["-c", "umask 077; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_rebootctl")])
         .args(["migrate", "unattended-upgrades", "--switch-over", "--config-root"])
