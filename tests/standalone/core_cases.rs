@@ -1,11 +1,11 @@
-//! Cases that once went wrong, one test each.
+//! Regression tests for the cycle's state machine, with one test for each past bug.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::print_stdout,
     clippy::unnecessary_wraps,
     clippy::struct_excessive_bools,
-    reason = "builders, reports and switches of the tests"
+    reason = "test helpers may panic, print, always return a value and have many flags"
 )]
 
 use std::time::Duration;
@@ -82,7 +82,8 @@ fn an_apply_answered_with_something_else_time_and_again_fails() {
     assert_eq!(state.phase.word(), "failed");
 }
 
-/// A reboot that an admin asked for, requested `requests` times.
+/// Returns a state in the `rebooting` phase for an admin's reboot, after `requests` calls to
+/// logind.
 fn asked_reboot(requests: u32) -> State {
     let mut state = quiet(now(NIGHT, 0));
     state.request = Some(Request { at: wall(NIGHT), now: true, rehearsal: false });
@@ -121,9 +122,10 @@ fn a_soft_reboot_ends_the_wait_and_is_no_answer_to_an_admin() {
     let softly = reboot_kind::boot(&boot(1).0, 1);
     let step = resume(asked_reboot(1), &softly, &policy("web-1"), now(NIGHT, 1000));
     assert_eq!(step.state.phase.word(), "restoring");
-    assert!(step.state.request.is_some(), "the reboot that was asked for is a full one");
-    assert_eq!(step.state.rebooted_for, [""; 0], "what it has not answered asks again");
-    // Power was lost in it, or after it: the kernel's id is another one.
+    assert!(step.state.request.is_some(), "an admin's reboot request needs a full reboot");
+    assert_eq!(step.state.rebooted_for, [""; 0], "reasons that a soft reboot did not clear must count again");
+    // A power loss during or after the soft reboot changes the kernel's boot id, which counts as a
+    // full reboot.
     let step = resume(step.state, &boot(2), &policy("web-1"), now(NIGHT, 2000));
     assert_eq!((step.state.phase.word(), step.state.request), ("restoring", None));
     let step = resume(asked_reboot(1), &boot(1), &policy("web-1"), now(NIGHT, 1000));
@@ -150,7 +152,8 @@ fn a_plan_does_not_bring_back_a_reboot_that_did_not_help() {
 
 #[test]
 fn a_second_plan_that_needs_a_reboot_for_the_same_reason_gets_it() {
-    // Staged during the first plan's cycle: no check has looked since the reboot.
+    // The second plan was staged during the first plan's cycle, so no update check has run since
+    // the reboot.
     let mut state = running(staged(now(NIGHT, 0)), Phase::Deciding { job: job(None) });
     let reasons = vec!["libc6 asks for it".to_owned()];
     state.rebooted_for.clone_from(&reasons);
@@ -187,7 +190,7 @@ fn a_blocker_seen_again_after_it_was_gone_counts_from_then() {
     let again = seen(&first, now(NIGHT + 31, 31_000));
     assert_eq!(since(&again), Some(wall(NIGHT)));
     let next_night = seen(&again, now(NIGHT + 86_400, 86_400_000));
-    assert_eq!(since(&next_night), Some(wall(NIGHT)), "each attempt since has ended so");
+    assert_eq!(since(&next_night), Some(wall(NIGHT)), "the timestamp must stay while every attempt is blocked");
     let clear =
         Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers: Vec::new() };
     let probing = running(again, Phase::Probing { job: job(None) });
@@ -197,11 +200,12 @@ fn a_blocker_seen_again_after_it_was_gone_counts_from_then() {
     assert_eq!(since(&much_later), Some(wall(NIGHT + 7200)));
 }
 
-/// A drain that a hook refuses, over and over; how long the node is left in service after each.
+/// Runs `times` drains that a hook refuses. Returns the final state and the back-off after each
+/// drain, in seconds.
 fn drained_in_vain(mut state: State, times: usize) -> (State, Vec<u64>) {
     let mut pauses = Vec::new();
     for _ in 0..times {
-        // However long each took.
+        // Let extra time pass: the back-off must not depend on how long an attempt took.
         let at = state.hold_off.as_ref().map_or(0, |hold_off| hold_off.until.0) + 600_000;
         state = running(state, Phase::Draining { job: job(Some(plan(0).id)) });
         let no =
@@ -220,7 +224,8 @@ fn a_node_that_is_drained_in_vain_is_left_in_service_for_longer_each_time() {
     let why = state.hold_off.clone().unwrap().why;
     assert_eq!(why.code, "hook-failed");
     assert!(why.text.contains("10-pool says no") && why.text.contains("60 min"), "{}", why.text);
-    // An admin who has fixed it does not wait, and what comes of it counts again.
+    // A check or reboot requested by an admin clears the back-off and resets the count of aborted
+    // cycles.
     for ask in [Ask::Check, Ask::Reboot { now: false }] {
         let asked = step(&state, &policy("web-1"), now(NIGHT, 1000), Event::Ask(ask)).state;
         assert_eq!((&asked.hold_off, asked.in_vain), (&None, 0));
@@ -275,7 +280,7 @@ fn what_a_check_saw_before_the_cycle_does_not_begin_another_one_after_it() {
     let event = done(EffectId(7), Outcome::Released);
     let steady = step(&released, &policy("web-1"), now(NIGHT, 60_000), event).state;
     assert_eq!(steady.staged, None);
-    // The answer was found before the plan was installed.
+    // This check result is outdated: it was computed before the plan was installed.
     let old = Outcome::Checked {
         plan: Some(plan(0)),
         kept_back: Vec::new(),
@@ -290,7 +295,8 @@ fn what_a_check_saw_before_the_cycle_does_not_begin_another_one_after_it() {
 
 #[test]
 fn an_inhibitor_of_half_an_hour_after_a_crash_does_not_use_up_the_reboot_requests() {
-    // The answer to the first request was lost in a crash; a backup inhibits the next ones.
+    // The response to the first reboot request was lost in a crash, and a backup inhibits the later
+    // requests.
     let mut state = asked_reboot(2);
     for minute in 0..30 {
         let at = now(NIGHT + minute * 60, 60_000 * u64::try_from(minute).unwrap());
@@ -312,7 +318,7 @@ fn a_plan_chosen_by_other_rules_is_never_applied_and_replaced_at_once() {
     let changed = step(&old, &strict, now(NIGHT, 2000), Event::PolicyChanged);
     assert_eq!(words(&changed), ["check"]);
 
-    // The same packages, found by the new rules, need not be staged again.
+    // If the new selection rules yield the same packages, the plan is not staged again.
     let SupplyTask::Checking { id } = changed.state.supply.task else { panic!("{changed:?}") };
     let same = Outcome::Checked {
         plan: Some(plan(0)),
@@ -360,7 +366,7 @@ fn an_admin_calls_a_cycle_off_as_long_as_it_has_changed_nothing() {
     ] {
         let expected = match phase {
             Phase::Preflight { .. } => "releasing",
-            // What drained the node is undone first.
+            // A drained node is undrained before it releases the slot.
             _ => "returning",
         };
         let step = asked(phase);
@@ -467,8 +473,8 @@ fn a_channel_says_when_it_wants_to_be_looked_at_again() {
     let usual = next(Again::default());
     let turn = |seconds: i64| Again { at: Some(now(NIGHT + seconds, 0).wall), ..Again::default() };
     assert_eq!(next(turn(90)), Duration::from_secs(90));
-    assert_eq!(next(turn(-90)), Duration::from_secs(1), "it has come meanwhile");
-    assert_eq!(next(turn(7 * 24 * 3600)), usual, "a look is due before");
+    assert_eq!(next(turn(-90)), Duration::from_secs(1), "the hinted time has already passed");
+    assert_eq!(next(turn(7 * 24 * 3600)), usual, "the regular check comes before the hinted time");
     let day = Duration::from_secs(24 * 3600);
     let slow = next(Again { wait: Some(day), ..Again::default() });
     assert!(slow + policy.check_spread >= day && slow > usual, "{slow:?}");
@@ -496,7 +502,8 @@ fn a_denied_plan_is_tried_again_when_an_admin_allows_it_and_not_while_it_is_undo
     assert!(after.ignored.is_some() && after.state.denied == state.denied);
 }
 
-/// The waits in seconds after so many checks in a row, each with the same answer.
+/// Runs `checks` update checks that all end in `outcome`. Returns the delay after each check, in
+/// seconds, and the final state.
 fn waits(policy: &Policy, checks: usize, answer: &Outcome) -> (Vec<u64>, State) {
     let mut state = quiet(now(NIGHT, 1000));
     let waits = (0..checks).map(|_| {
@@ -523,7 +530,7 @@ fn what_fails_is_looked_at_less_and_less_often_and_as_usual_after_the_first_succ
         let (seen, state) = waits(&policy, 12, &failure);
         assert_eq!(seen, doubling);
         let asked = step(&state, &policy, now(NIGHT, 2000), Event::Ask(Ask::Check)).state;
-        assert!(matches!(asked.supply.task, SupplyTask::Checking { .. }), "at once");
+        assert!(matches!(asked.supply.task, SupplyTask::Checking { .. }), "a manual check must start immediately");
         let good = done(EffectId(state.next_effect), answer(false));
         let well = step(&asked, &policy, now(NIGHT, 2000), good).state;
         assert_eq!((well.supply.failures, well.supply.problem), (0, None));
@@ -531,7 +538,7 @@ fn what_fails_is_looked_at_less_and_less_often_and_as_usual_after_the_first_succ
         assert!(next <= policy.check_interval + policy.check_spread, "{next:?}");
     }
     let quick = Policy { check_interval: Duration::from_secs(10), ..policy };
-    assert_eq!(waits(&quick, 4, &failed).0, [20, 40, 60, 60], "six times as long at most");
+    assert_eq!(waits(&quick, 4, &failed).0, [20, 40, 60, 60], "the delay is at most six check intervals");
 }
 
 #[test]
@@ -553,7 +560,8 @@ fn an_update_that_was_refused_is_never_called_up_to_date() {
     let waits = waits.unwrap();
     assert_eq!((code.as_str(), waits.since), ("update-waits", Some(wall(NIGHT + 1))));
     assert!(waits.text.contains("package-0") && waits.text.contains(why), "{}", waits.text);
-    // Staged again, outside the window: it still says why, and since when.
+    // When the plan is staged again outside the window, the refusal is still reported with its
+    // original time.
     state.staged = staged(later(3)).staged;
     let (code, waits) = says(&state, 9 * 3600);
     assert_eq!((code.as_str(), waits.unwrap().since), ("window-closed", Some(wall(NIGHT + 1))));
@@ -591,7 +599,7 @@ fn what_is_staged_is_installed_at_once_where_an_admin_says_so_and_reboots_only_i
         assert_eq!(step(&deciding, &policy, noon, event).state.phase.word(), next);
     }
 
-    // It counts for what there is to do, and for nothing that comes later.
+    // A manual apply covers only the work that was pending, and no later updates.
     let finished = State { staged: None, ..running(asked, Phase::Steady) };
     assert_eq!(step(&finished, &policy, noon, Event::Tick).state.at_once, None);
 }

@@ -1,12 +1,12 @@
-//! The bodies that `make fuzz` tries for minutes, with their seeds and some thousand variations of each:
-//! seconds, and the same ones every time.
+//! Runs each fuzz target on its seeds and on deterministic mutations of them. This takes seconds,
+//! whereas `make fuzz` runs the same targets for minutes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{fs, path::Path};
 
 use support::dice::Dice;
 
-/// Pieces that parsers stumble over.
+/// Byte sequences that often trigger bugs in parsers.
 const PIECES: [&[u8]; 14] = [
     b"null",
     b"-1",
@@ -24,7 +24,8 @@ const PIECES: [&[u8]; 14] = [
     b"../",
 ];
 
-/// One variation of a seed; `others` are of the same kind.
+/// Returns a random mutation of `seed`. It may splice in bytes from `others`, the seeds of the same
+/// fuzz target.
 fn variation(dice: &mut Dice, seed: &[u8], others: &[Vec<u8>]) -> Vec<u8> {
     let mut text = seed.to_vec();
     for _ in 0..dice.within(1..=4) {

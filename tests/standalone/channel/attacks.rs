@@ -1,4 +1,5 @@
-//! Somebody has the network, the mirror, an old key, or too few of the new ones.
+//! Tests channel verification against an attacker who controls the network or a mirror, or who
+//! holds an old signing key or too few current keys.
 
 use std::{fs, time::Duration};
 
@@ -34,7 +35,8 @@ async fn what_is_over_is_not_believed() {
     assert!(said.contains("Timestamp metadata is expired") || said.contains("timestamp"), "{said}");
     lab.publisher().refresh(now).await.unwrap();
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0"]);
-    // The admin's own signature, too, which is renewed only where its key is.
+    // The signature on the releases also expires, and `refresh` can renew it only if the release
+    // key is present.
     lab.publisher().commit(now - 400 * DAY).await.unwrap();
     let (key, away) = (lab.key("release"), lab.key("release").with_extension("away"));
     fs::rename(&key, &away).unwrap();
@@ -86,7 +88,7 @@ async fn a_document_without_its_keys_signature_is_not_believed() {
         forge(&path, &keys, newer);
         lab.refused(Reason::Signature).await;
     }
-    // Twice the right one is one too many.
+    // A duplicate signature is rejected, even if the key is the right one.
     forge(&path, &[&online, &online], newer);
     lab.refused(Reason::Signature).await;
     let flipped = String::from_utf8(honest.clone()).unwrap().replacen("2.0.0", "2.0.1", 1);
@@ -133,7 +135,8 @@ async fn a_root_is_changed_by_its_quorum_only_and_one_step_at_a_time() {
         forge(&root, &signers, usurp);
         lab.refused(Reason::Signature).await;
     }
-    // By the old ones alone: nobody could ever change it again.
+    // A new root that only the old keys have signed is rejected: it might be impossible to rotate
+    // again.
     fs::copy(lab.metadata("1.root.json"), &root).unwrap();
     forge(&root, &[&keys[0], &keys[1]], usurp);
     lab.refused(Reason::Signature).await;
@@ -143,7 +146,7 @@ async fn a_root_is_changed_by_its_quorum_only_and_one_step_at_a_time() {
     fs::copy(lab.metadata("1.root.json"), &root).unwrap();
     forge(&root, &[&keys[0], &keys[2]], |signed| signed["version"] = json!(2));
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0"]);
-    // What was believed last counts, even when the mirror has forgotten it.
+    // The node keeps the last root that it verified, even if the mirror no longer has that root.
     fs::remove_file(&root).unwrap();
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0"]);
     assert_eq!(lab.store()["root.json"]["signed"]["version"], 2);
@@ -153,14 +156,15 @@ async fn a_root_is_changed_by_its_quorum_only_and_one_step_at_a_time() {
 async fn a_key_that_was_changed_signs_nothing_any_more() {
     let lab = Lab::new().await;
     let (old, new) = (pair(&lab.key("online")), pair(&Lab::new().await.key("online")));
-    // The old key is stolen, and used to make a number that nothing can follow.
+    // Fast-forward attack: a stolen online key signs the highest possible version, so every later
+    // timestamp looks like a rollback.
     let stolen = lab.metadata("timestamp.json");
     let honest = fs::read(&stolen).unwrap();
     forge(&stolen, &[&old], |signed| signed["version"] = json!(u64::MAX));
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0"]);
     fs::write(&stolen, &honest).unwrap();
     lab.refused(Reason::Rollback).await;
-    // The root names another key, and the numbers begin again.
+    // A new root replaces the online key, which lets the version numbers start again.
     let (id, key) = public(&new);
     let root = lab.metadata("2.root.json");
     fs::copy(lab.metadata("1.root.json"), &root).unwrap();
@@ -228,7 +232,8 @@ async fn what_cannot_be_read_is_not_guessed_at() {
         lab.server.vice("timestamp.json", Vice::Text(text));
         lab.refused(Reason::Shape).await;
     }
-    // Of another kind, and signed by the same key.
+    // Serve the snapshot in place of the timestamp: the signing key is the same, but the role is
+    // wrong.
     let snapshot = fs::read(lab.metadata("2.snapshot.json")).unwrap();
     lab.server.vice("timestamp.json", Vice::Text(snapshot));
     lab.refused(Reason::Signature).await;
@@ -253,7 +258,8 @@ async fn what_was_seen_is_not_forgotten_by_accident() {
     let lab = Lab::new().await;
     let known = lab.dir.path().join("store/current/timestamp.json");
     let text = fs::read(&known).unwrap();
-    // Torn by a power cut: unreadable is not the same as never seen.
+    // Simulate a write torn by a power loss. An unreadable file must not be treated as a missing
+    // one.
     fs::write(&known, &text[..text.len() / 2]).unwrap();
     let refused = lab.offers().await.unwrap_err();
     assert_eq!(refused.reason, Reason::Store, "{refused}");
@@ -288,7 +294,7 @@ async fn only_what_can_be_obeyed_is_obeyed() {
         assert_eq!(refused.reason, Reason::Document, "{refused}");
         assert!(refused.to_string().contains(said), "{refused}");
     }
-    // Another release under this one's name.
+    // Publish the document of release 9.9.9 under the file name of release 1.0.0.
     let other = serde_json::to_vec(&super::lab::release(&"9.9.9".parse().unwrap())).unwrap();
     replace_target(&lab, "release-1.0.0.json", &other);
     let channel = lab.open().await.unwrap();
@@ -296,7 +302,8 @@ async fn only_what_can_be_obeyed_is_obeyed() {
     assert_eq!(refused.reason, Reason::Document, "{refused}");
 }
 
-/// Signs another text under a name, as an admin might by mistake.
+/// Replaces the TUF target `name` with `text` and signs it with the real keys, as an admin might by
+/// mistake.
 fn replace_target(lab: &Lab, name: &str, text: &[u8]) {
     use sha2::Digest as _;
     let digest = |text: &[u8]| lockkeeper_core::digest::hex(&sha2::Sha256::digest(text));
@@ -411,10 +418,10 @@ async fn keys_are_renewed_and_nodes_follow() {
     }
     lab.publish("2.0.0").await;
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0", "2.0.0"]);
-    // Whoever begins with the first root comes to the last one.
+    // A new node that trusts only the first root follows the chain of rotations to the latest root.
     let late = Client::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("late"));
     late.open(lab.remote()).await.unwrap();
-    // A key that lies elsewhere is named.
+    // A root key that is kept outside the key directory must be passed by its path.
     let away = lab.dir.path().join("away.pem");
     fs::rename(lab.key("root-2"), &away).unwrap();
     let said = lab.publisher().renew_root(&[], &[], now).await.unwrap_err().to_string();
@@ -423,7 +430,8 @@ async fn keys_are_renewed_and_nodes_follow() {
     assert_eq!(lab.offers().await.unwrap(), ["1.0.0", "2.0.0"]);
 }
 
-/// What is said when a channel is to be made.
+/// Tries to create a channel in `dir` and returns the error message. `roots` is the number of root
+/// keys and their threshold.
 async fn again(folder: &std::path::Path, roots: (usize, u64)) -> String {
     let made = Publisher::create(folder, &[], roots, Lifetimes::default(), clock::wall());
     made.await.unwrap_err().to_string()

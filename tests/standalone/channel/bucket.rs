@@ -1,4 +1,4 @@
-//! Publishing into a bucket, on a server of S3's protocol that checks each signature.
+//! Tests publishing to an S3 bucket, using a local S3 server that checks request signatures.
 
 use std::{fs, path::Path};
 
@@ -12,7 +12,7 @@ use super::cli::{SET, done, done_with, refused_with};
 
 const SECRET: &str = "not-a-secret";
 
-/// A server that keeps its buckets in a folder; answers with its address.
+/// Starts an S3 server that keeps its buckets in `dir`, and returns its URL.
 async fn serve(folder: &Path) -> String {
     let mut builder = S3ServiceBuilder::new(FileSystem::new(folder).unwrap());
     builder.set_auth(SimpleAuth::from_single("fleet", SECRET));

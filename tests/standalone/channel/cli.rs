@@ -1,4 +1,4 @@
-//! The documented commands, by the program itself: from an empty folder to a recalled release.
+//! Runs the documented `rebootctl channel` commands, from an empty directory to a recalled release.
 
 use std::{fs, path::Path, process::Output};
 
@@ -11,12 +11,12 @@ async fn call(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> O
     program.current_dir(folder).output().await.unwrap()
 }
 
-/// What it prints when all is well.
+/// Runs `rebootctl channel`, asserts that it succeeds, and returns its stdout.
 pub async fn done(folder: &Path, arguments: &[&str]) -> String {
     done_with(folder, arguments, &[]).await
 }
 
-/// The same, with more in its environment.
+/// Like [`run_ok`], with additional environment variables.
 pub async fn done_with(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> String {
     let output = call(folder, arguments, settings).await;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -24,19 +24,19 @@ pub async fn done_with(folder: &Path, arguments: &[&str], settings: &[(&str, &st
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// What it says when it is refused.
+/// Runs `rebootctl channel`, asserts that it exits with status 1, and returns its error message.
 pub async fn refused(folder: &Path, arguments: &[&str]) -> String {
     refused_with(folder, arguments, &[]).await
 }
 
-/// The same, with more in its environment.
+/// Like [`run_failing`], with additional environment variables.
 pub async fn refused_with(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> String {
     let output = call(folder, arguments, settings).await;
     assert_eq!(output.status.code(), Some(1), "{arguments:?}");
     String::from_utf8(output.stderr).unwrap().trim_start_matches("rebootctl: ").trim().to_owned()
 }
 
-/// A release's packages, for one kind of machine.
+/// The packages of a release for one distribution and architecture, as input for `--set`.
 pub const SET: &str = r#"{
     "distribution": "debian", "codename": "bookworm", "arch": "amd64",
     "packages": [{
@@ -73,7 +73,7 @@ async fn a_release_goes_from_an_empty_folder_through_the_channels_and_is_recalle
     let verify = ["verify", server.url.as_str(), "--root", root];
     let seen = done(folder, &verify).await;
     assert!(seen.contains("stable\n  2026.9.0             40.0 %\n"), "{seen}");
-    // Without TLS, no authorities are needed.
+    // Plain HTTP must work without any CA certificates.
     let none = [("SSL_CERT_FILE", "/nowhere"), ("SSL_CERT_DIR", "/nowhere")];
     assert_eq!(done_with(folder, &verify, &none).await, seen);
     let mirror = folder.join("mirror");
@@ -81,7 +81,8 @@ async fn a_release_goes_from_an_empty_folder_through_the_channels_and_is_recalle
     assert!(done(folder, &mirror).await.starts_with("3 files came, 0 were there;"));
     assert!(done(folder, &mirror).await.starts_with("0 files came, 3 were there;"));
 
-    // Recalled, and published while the server fails in the middle: the mirror is as it was.
+    // If the server truncates a file while the recall is being mirrored, the mirror keeps its
+    // previous content.
     done(folder, &["recall", "2026.9.0", "--reason", "boots no more"]).await;
     done(folder, &["publish", target]).await;
     server.vice("channel-stable.json", Vice::Short(10));
@@ -94,7 +95,7 @@ async fn a_release_goes_from_an_empty_folder_through_the_channels_and_is_recalle
     let seen = done(folder, &from_mirror).await;
     assert_eq!(seen.matches("recalled: boots no more").count(), 2, "{seen}");
 
-    // Only the online key is needed to keep it alive, and nodes follow other keys.
+    // `refresh` needs only the online key, and the channel still verifies after a key rotation.
     let release = folder.join("keys/release.pem");
     let away = folder.join("away.pem");
     fs::rename(&release, &away).unwrap();
@@ -167,7 +168,7 @@ async fn an_image_is_published_beside_its_release_and_carried_like_all_else() {
     assert!(said.contains("it is too short"), "{said}");
     let again = done(folder, &["publish", www.to_str().unwrap()]).await;
     assert!(again.contains(": 0 of "), "{again}");
-    // A copy that was cut off has another size.
+    // `publish` detects a truncated copy by its size and uploads the file again.
     let data = fs::read_dir(www.join("targets")).unwrap().map(|entry| entry.unwrap().path());
     let data = data.filter(|path| path.extension().is_some_and(|end| end == "data"));
     let data = data.collect::<Vec<_>>().remove(0);

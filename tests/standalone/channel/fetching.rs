@@ -1,4 +1,4 @@
-//! Servers that fail in the ordinary ways, and in some that are not.
+//! Tests channel downloads from servers that are slow, broken or misleading.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -119,7 +119,7 @@ async fn a_mirror_that_is_gone_is_not_missed() {
     assert_eq!(channel.listing("stable").await.unwrap().releases.len(), 1);
     let asked = lab.server.asked().len();
     channel.release(&"1.0.0".parse().unwrap()).await.unwrap();
-    assert_eq!(lab.server.asked().len(), asked, "it is asked last, once it has failed");
+    assert_eq!(lab.server.asked().len(), asked, "a mirror that has failed must be tried last");
 }
 
 #[tokio::test]
@@ -139,13 +139,14 @@ async fn nobody_is_led_from_tls_to_plain_http() {
     let refused = open().await.unwrap_err();
     assert_eq!(refused.reason, Reason::Redirected, "{refused}");
     assert!(refused.to_string().contains("which is not encrypted"), "{refused}");
-    // Its certificate is of nobody we know.
+    // Without the CA file, the server's self-signed certificate is not trusted.
     let remote = Remote::new(std::slice::from_ref(&secure.url), None, MANNERS).unwrap();
     let refused = client.open(remote).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Unreachable, "{refused}");
 }
 
-/// A server's certificate, and the file with it.
+/// Returns a TLS acceptor with a self-signed certificate, and the path of that certificate in
+/// `dir`.
 fn tls(folder: &Path) -> (TlsAcceptor, std::path::PathBuf) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();

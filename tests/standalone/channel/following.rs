@@ -1,5 +1,5 @@
-//! A node that follows a channel: what it keeps of it, what it asks for, and what it hands to the process
-//! that installs.
+//! Tests the spool through which the agent passes channel files to the executor: which files are
+//! requested, which are kept, and that the executor verifies them itself.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -42,7 +42,8 @@ where
     look(&client, transport, "stable", &node("0.9.0"), clock::wall()).await
 }
 
-/// As the agent looks: by its own memory, over the network, into the spool.
+/// Checks the channel as the agent does: over the network, with its own metadata store, saving the
+/// files to the spool.
 async fn agent(lab: &Lab, remote: Remote) -> Result<Look, ChannelError> {
     let spool = Spool::new(&spool_folder(lab), remote);
     let seen = looks(lab, spool.clone(), "of-the-agent").await?;
@@ -50,7 +51,7 @@ async fn agent(lab: &Lab, remote: Remote) -> Result<Look, ChannelError> {
     Ok(seen)
 }
 
-/// As the executor does: by its own memory, from the spool.
+/// Checks the channel as the executor does: from the spool, with its own metadata store.
 async fn executor(lab: &Lab) -> Result<Look, ChannelError> {
     looks(lab, Folder::new(&spool_folder(lab)), "of-the-executor").await
 }
@@ -62,12 +63,13 @@ fn target(seen: &Look) -> String {
 #[tokio::test]
 async fn what_the_agent_brings_is_judged_by_the_executor_for_itself() {
     let lab = Lab::new().await;
-    assert_eq!(executor(&lab).await.unwrap_err().reason, Reason::Unreachable, "nothing is there");
+    assert_eq!(executor(&lab).await.unwrap_err().reason, Reason::Unreachable, "the spool is empty");
     assert_eq!(target(&agent(&lab, lab.remote()).await.unwrap()), "1.0.0");
     let seen = executor(&lab).await.unwrap();
     assert_eq!(target(&seen), "1.0.0");
     assert_eq!(seen.release.unwrap().version, Version::new(1, 0, 0));
-    // Whoever has the agent's rights can bring what is old, or forged; neither is believed.
+    // A compromised agent can put old or forged files into the spool. The executor must reject
+    // both.
     let old = fs::read(spool_folder(&lab).join("metadata/timestamp.json")).unwrap();
     lab.publish("1.1.0").await;
     agent(&lab, lab.remote()).await.unwrap();
@@ -92,11 +94,11 @@ async fn with_nothing_new_a_look_is_two_small_requests() {
     let asked = lab.server.asked().split_off(before);
     assert_eq!(asked.len(), 2, "{asked:?}");
     assert!(asked[0].ends_with("/2.root.json") && asked[1].ends_with("/timestamp.json"));
-    // What nobody names any more goes.
+    // Files that the metadata no longer refers to are removed from the spool.
     lab.publish("1.1.0").await;
     agent(&lab, lab.remote()).await.unwrap();
     let files = fs::read_dir(spool_folder(&lab).join("targets")).unwrap().count();
-    assert_eq!(files, 2, "the listing, and the release on offer");
+    assert_eq!(files, 2, "expected only the listing and the offered release");
     let documents = fs::read_dir(spool_folder(&lab).join("metadata")).unwrap().count();
     assert_eq!(documents, 3, "snapshot, targets, timestamp");
 }

@@ -1,4 +1,5 @@
-//! An image from a channel into a slot's folder: over HTTP, through a pipe, onto the disk.
+//! Tests staging a system image from a channel: its chunks are downloaded over HTTP, sent through a
+//! pipe, and written to an image slot's directory.
 
 use std::{
     fs::{self, File},
@@ -17,7 +18,7 @@ use support::server::{Server, Vice};
 
 use super::lab::{Lab, MANNERS};
 
-/// Bytes of which no two pieces are alike.
+/// Returns pseudo-random bytes, so that no two chunks of a test image are equal.
 pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     let next = |_| {
@@ -27,7 +28,7 @@ pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
     (0..length).map(next).collect()
 }
 
-/// A channel with an image, and a machine for it.
+/// A channel that has one image, and the image slots of a machine that downloads it.
 struct Machine {
     lab: Lab,
     place: Place,
@@ -65,7 +66,8 @@ impl Machine {
         fs::read(self.file()).is_ok_and(|text| text == self.text)
     }
 
-    /// As agent and executor do it. Answers with how many bytes came.
+    /// Stages the image as the agent and the executor do, and returns the number of bytes
+    /// downloaded.
     async fn stage(&self, remote: &Remote) -> Result<u64, String> {
         let file = self.incoming().begin().map_err(|error| error.to_string())?;
         let runs = self.incoming().lacks(&file).map_err(|error| error.to_string())?;
@@ -116,7 +118,7 @@ async fn what_was_cut_off_is_gone_on_with() {
     let cut = incoming.fill(&file, &stream[..stream.len() / 2]).unwrap_err();
     assert!(chain(&cut).contains("cut off"), "{}", chain(&cut));
     drop(file);
-    // A power cut has left a page of zeros where the rest is right.
+    // Simulate a power loss that left one page of zeros in otherwise correct data.
     let file = File::options().write(true).open(machine.file()).unwrap();
     file.write_all_at(&[0; 4096], 8192).unwrap();
     let came = machine.stage(&machine.lab.remote()).await.unwrap();
@@ -133,7 +135,7 @@ async fn what_a_slot_has_is_not_fetched() {
     fs::write(machine.place.folder(Name::B).join("image.erofs"), &old).unwrap();
     let came = machine.stage(&machine.lab.remote()).await.unwrap();
     assert!(machine.is_here());
-    assert!(came < 300_000, "{came} bytes came for 100000 that are new");
+    assert!(came < 300_000, "downloaded {came} bytes, but only 100000 are new");
     let asked = machine.lab.server.asked();
     let parts = asked.iter().filter(|asked| asked.contains(".data")).count();
     assert!(parts <= 3, "{asked:?}");
@@ -174,7 +176,7 @@ async fn pieces_of_another_image_are_not_the_image() {
     machine.image.sha256 = "0f".repeat(32);
     let said = machine.stage(&machine.lab.remote()).await.unwrap_err();
     assert!(said.contains("the pieces make an image with the SHA-256"), "{said}");
-    assert!(!machine.place.partial(Name::A).exists(), "nothing of it is kept");
+    assert!(!machine.place.partial(Name::A).exists(), "the partial image must be removed");
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! A channel, a server for it, and a node that reads it; and an attacker's tools.
+//! The fixture for the channel tests: a published channel, an HTTP server for it, and a node's
+//! client. Also has helpers that forge signed metadata.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,7 @@ use serde_json::Value;
 use support::server::Server;
 use tempfile::TempDir;
 
-/// Quick, so that slow servers are found out soon.
+/// Download options with a short timeout, so that tests with slow servers finish quickly.
 pub const MANNERS: Manners =
     Manners { silence: Duration::from_millis(400), slowest: 1000, fastest: 0 };
 
@@ -39,7 +40,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A channel with release 1.0.0, which the node has seen.
+    /// Creates a channel with release 1.0.0, and lets the node verify it once.
     pub async fn new() -> Self {
         Self::with_roots(1, 1).await
     }
@@ -77,7 +78,7 @@ impl Lab {
         Publisher::open(&self.folder(), Lifetimes::default()).unwrap()
     }
 
-    /// Adds a release to the channel stable.
+    /// Adds a release to the `stable` channel and offers it to all nodes.
     pub async fn publish(&self, version: &str) {
         let mut publisher = self.publisher();
         let version = Version::parse(version).unwrap();
@@ -96,13 +97,13 @@ impl Lab {
         self.client.open(self.remote()).await
     }
 
-    /// The versions that the node is offered.
+    /// Verifies the channel as the node does, and returns the versions listed in `stable`.
     pub async fn offers(&self) -> Result<Vec<String>, ChannelError> {
         let listing = self.open().await?.listing("stable").await?;
         Ok(listing.releases.iter().map(|offer| offer.version.to_string()).collect())
     }
 
-    /// What the node remembers.
+    /// Returns the node's stored metadata by file name, without `latest_known_time.json`.
     pub fn store(&self) -> BTreeMap<String, Value> {
         let current = self.dir.path().join("store/current");
         let files = fs::read_dir(current).unwrap().map(|file| file.unwrap());
@@ -114,13 +115,13 @@ impl Lab {
         files.filter(not_the_time).map(read).collect()
     }
 
-    /// The attack is refused for this reason, what the node knows is what it knew, and an honest
-    /// channel is believed again afterwards.
+    /// Asserts that verifying the channel fails with `reason` and leaves the node's stored metadata
+    /// unchanged. Returns the error message.
     pub async fn refused(&self, reason: Reason) -> String {
         let before = self.store();
-        let refused = self.offers().await.expect_err("it was believed");
+        let refused = self.offers().await.expect_err("the channel should have been rejected");
         assert_eq!(refused.reason, reason, "{refused}");
-        assert!(self.store() == before, "what is known has changed: {refused}");
+        assert!(self.store() == before, "the stored metadata changed: {refused}");
         refused.to_string()
     }
 }
@@ -144,7 +145,7 @@ pub fn release(version: &Version) -> Release {
     Release::new(version.clone(), Timestamp::UNIX_EPOCH, vec![set])
 }
 
-/// Every file below a folder.
+/// Returns the contents of every file in `dir`, by path.
 pub fn saved(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
     files.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
@@ -161,7 +162,7 @@ pub fn pair(path: &Path) -> Ed25519KeyPair {
     Ed25519KeyPair::from_pkcs8(pem::parse(text).unwrap().contents()).unwrap()
 }
 
-/// A key as it stands in a root, and its id.
+/// Returns the key id and the public key of `pair`, in the format of TUF's `root.json`.
 pub fn public(pair: &Ed25519KeyPair) -> (String, Value) {
     let key = serde_json::json!({
         "keytype": "ed25519", "scheme": "ed25519",
@@ -172,7 +173,8 @@ pub fn public(pair: &Ed25519KeyPair) -> (String, Value) {
     (id, serde_json::to_value(key).unwrap())
 }
 
-/// Changes a signed document, and has these keys sign it, whoever they are.
+/// Applies `change` to the signed metadata at `path`, and signs it again with `keys`, whether or
+/// not they are trusted.
 pub fn forge(path: &Path, keys: &[&Ed25519KeyPair], change: impl FnOnce(&mut Value)) {
     let mut document: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
     change(&mut document["signed"]);

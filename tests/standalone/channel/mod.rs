@@ -1,5 +1,6 @@
-//! A channel against everything that may stand between its admin and a node: each attack is refused
-//! with its own reason, nothing is changed by it, and what is honest is believed afterwards.
+//! Tests release channels from the publisher to the node, including attacks on the way. Each attack
+//! must be rejected with its own error and leave the node's state unchanged, and the genuine
+//! channel must be accepted afterwards.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod attacks;

@@ -1,4 +1,5 @@
-//! A server of the Omaha protocol that says which release a node takes next, and hears what comes of it.
+//! Tests the Omaha client against a mock server, which selects the node's next release and receives
+//! its progress events.
 
 use std::{fs, path::Path};
 
@@ -26,7 +27,7 @@ use super::{
 
 const NODE: &str = "00112233445566778899aabbccddeeff";
 
-/// A node's side, with the server it talks to.
+/// A node's Omaha client and the mock server that it talks to.
 struct Talk {
     dir: TempDir,
     omaha: Omaha,
@@ -49,7 +50,8 @@ impl Talk {
             .map_err(|error| error.to_string())
     }
 
-    /// The versions that the server lets a node have, and why.
+    /// Runs an update check. Returns the versions that the server allows, and its reason if it
+    /// holds the node back.
     async fn asked(&self, current: &str) -> (Vec<String>, String) {
         let paced = self.ask(current).await.unwrap();
         (paced.versions.iter().map(ToString::to_string).collect(), paced.why.unwrap_or_default())
@@ -102,7 +104,7 @@ async fn of_what_the_channel_has_only_what_the_server_offers_is_taken() {
     let (found, held) = target(&lab, &one, paced).await;
     assert_eq!(found.as_deref(), Some("1.1.0"));
     assert_eq!(held, [format!("1.2.0 is not what {by} lets this node have now: it offers 1.1.0")]);
-    // What nobody has signed, or what ran before, is not taken because a server says so.
+    // The server cannot make the node take an unsigned release or an older one.
     for other in ["9.0.0", "0.9.0"] {
         let paced = Paced { versions: [version(other)].into(), ..Paced::default() };
         assert_eq!(target(&lab, &one, paced).await.0, None);
@@ -116,10 +118,11 @@ async fn an_update_goes_from_its_offer_to_its_end_though_the_server_is_asked_on_
     let talk = Talk::new().await;
     talk.omaha.offer("1.1.0");
     assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "it was granted");
+    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "a granted update must be offered again");
     talk.tell(&[News::Begun, News::Downloaded]).await;
     assert_eq!(talk.status(), Status::Downloaded);
-    // The node waits for its window, and checks. The agent may have been started again.
+    // The node checks again while it waits for its window. A new client simulates a restart of the
+    // agent.
     let again = Client::new(
         NODE.to_owned(),
         "web-1".to_owned(),
@@ -130,12 +133,12 @@ async fn an_update_goes_from_its_offer_to_its_end_though_the_server_is_asked_on_
     assert_eq!(paced.versions, [version("1.1.0")].into());
     talk.tell(&[News::Installed]).await;
     talk.client.healthy(&talk.server, Some(&version("1.0.0"))).await.unwrap();
-    assert_eq!(talk.status(), Status::Installed, "not all of it is there");
+    assert_eq!(talk.status(), Status::Installed, "the release is not completely installed yet");
     talk.client.healthy(&talk.server, Some(&version("1.1.0"))).await.unwrap();
     assert_eq!(talk.status(), Status::Complete);
     assert_eq!(talk.omaha.heard(), ["13/1/0", "14/1/0", "800/1/0", "3/2/0"]);
     assert_eq!(talk.asked("1.1.0").await, (vec![], String::new()));
-    assert_eq!(talk.omaha.heard(), Vec::<String>::new(), "it is over");
+    assert_eq!(talk.omaha.heard(), Vec::<String>::new(), "a finished update must send no more events");
     talk.omaha.is_content();
 }
 
@@ -152,7 +155,8 @@ async fn an_end_that_was_not_heard_is_told_with_the_next_check() {
     talk.omaha.with(|fleet| {
         fleet.instead = None;
         fleet.heard.clear();
-        // The server did not hear of it, whatever it was sent.
+        // The mock processed the event before it returned 503. Reset the status as if the event had
+        // been lost.
         fleet.nodes.get_mut(NODE).unwrap().status = Status::Downloading;
     });
     assert_eq!(talk.asked("1.1.0").await.0, Vec::<String>::new());
@@ -190,19 +194,21 @@ async fn what_the_node_does_not_take_is_given_up() {
     let one = version("1.0.0");
     talk.omaha.offer("1.1.0");
     talk.asked("1.0.0").await;
-    // The channel does not have it, or the admin of the node does not want it.
+    // The node has no target: the channel lacks the offered release, or the node's configuration
+    // excludes it.
     for _ in 0..2 {
         talk.client.looked(&talk.server, Some(&one), None).await.unwrap();
     }
-    assert_eq!(talk.omaha.heard(), ["3/0/1"], "once");
-    assert_eq!(talk.status(), Status::Error, "another node may have its place");
+    assert_eq!(talk.omaha.heard(), ["3/0/1"], "the failure must be reported only once");
+    assert_eq!(talk.status(), Status::Error, "the server must be free to update another node");
     assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
     talk.tell(&[News::Begun]).await;
-    // It was recalled.
+    // The release is recalled after its download has started.
     talk.client.looked(&talk.server, Some(&one), None).await.unwrap();
     assert_eq!(talk.omaha.heard(), ["13/1/0", "3/0/1"]);
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "the server does not wait for it");
-    // A server that waits for what this node knows nothing of is told so.
+    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "the server must not wait for the abandoned update");
+    // If the server waits for an update that the node has no record of, the node reports that
+    // update as failed.
     talk.omaha.with(|fleet| fleet.nodes.get_mut(NODE).unwrap().status = Status::Downloading);
     fs::remove_file(talk.dir.path().join(NODE).join("omaha.json")).unwrap();
     let (versions, why) = talk.asked("1.0.0").await;
@@ -244,7 +250,7 @@ async fn a_server_that_does_not_answer_as_it_should_is_no_leave() {
         talk.omaha.with(|fleet| fleet.instead = Some((status, header, body)));
         let said = talk.ask("1.0.0").await.unwrap_err();
         assert!(said.contains(why) && said.contains(talk.omaha.url.as_str()), "{said}");
-        assert!(!talk.dir.path().join(NODE).exists(), "nothing is remembered: {said}");
+        assert!(!talk.dir.path().join(NODE).exists(), "no offer must be stored: {said}");
     }
     talk.omaha.with(|fleet| fleet.instead = None);
     let stranger = server(&talk.omaha, "{00000000-0000-0000-0000-000000000000}");
@@ -282,10 +288,10 @@ async fn a_node_asks_when_it_may_begin_and_goes_on_with_what_it_was_offered() {
     let paced = asked(When::Later(None)).await;
     assert_eq!(paced.why.as_deref(), Some("it is asked when this node may be updated"));
     assert!(paced.versions.is_empty());
-    assert_eq!(talk.status(), Status::Unknown, "nothing is under way for hours");
+    assert_eq!(talk.status(), Status::Unknown, "the server must not grant an update hours before the window");
     assert_eq!(asked(When::Now).await.versions, [version("1.1.0")].into());
     talk.tell(&[News::Begun, News::Downloaded]).await;
-    // The window has closed before it was its turn.
+    // The window closes before the node gets a slot. The offer must remain valid.
     assert_eq!(asked(When::Later(None)).await.versions, [version("1.1.0")].into());
     talk.omaha.is_content();
 }
@@ -300,7 +306,7 @@ async fn a_node_that_would_take_nothing_only_says_that_it_is_there() {
         .await
         .unwrap();
     assert!(paced.versions.is_empty());
-    assert_eq!(talk.status(), Status::Unknown, "it has no place among those that are updated");
+    assert_eq!(talk.status(), Status::Unknown, "the node must not count towards the limit of concurrent updates");
     assert_eq!(talk.omaha.with(|fleet| fleet.pings), 1);
     talk.omaha.is_content();
 }

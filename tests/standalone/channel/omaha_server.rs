@@ -1,5 +1,5 @@
-//! A small server of the Omaha protocol that paces as Nebraska does, and complains of every request that does
-//! not keep to the protocol.
+//! A mock Omaha server that paces updates as Nebraska does, and records every protocol violation in
+//! the requests.
 
 use std::{
     collections::BTreeMap,
@@ -15,36 +15,37 @@ use tokio::{
 };
 use url::Url;
 
-/// Of our own: Nebraska treats Flatcar's otherwise.
+/// A made-up application id, because Nebraska has special handling for Flatcar's id.
 pub const APP: &str = "{5f1d6b0a-2c4e-4f7a-9b1c-3d2e8a7c6f01}";
 pub const TRACK: &str = "stable";
 const PATH: &str = "/v1/update/";
 
-/// It ends with the value.
+/// A running mock Omaha server, which stops when dropped.
 pub struct Omaha {
     pub url: Url,
     fleet: Arc<Mutex<Fleet>>,
     task: JoinHandle<()>,
 }
 
-/// What it knows.
+/// The mock server's settings, and its records of nodes and requests.
 #[derive(Debug)]
 pub struct Fleet {
-    /// The release that nodes are to have.
+    /// The release that the server offers to nodes.
     pub package: Option<Version>,
-    /// So many may be updated at once.
+    /// The maximum number of nodes that may update at the same time.
     pub most: usize,
-    /// Whether any may.
+    /// Whether the server grants updates at all.
     pub enabled: bool,
-    /// Seconds until it is to be asked again.
+    /// The `PollInterval` to send with an offer, in seconds.
     pub poll: Option<u64>,
-    /// What it answers instead of what it should: the status line's end, a header, and the body.
+    /// Replaces the normal HTTP response: the status code with its reason phrase, one header, and
+    /// the body.
     pub instead: Option<(&'static str, String, Vec<u8>)>,
     pub nodes: BTreeMap<String, Node>,
-    /// Kind, result and error code of each event that it has taken.
+    /// Each event received, as `eventtype/eventresult/errorcode`.
     pub heard: Vec<String>,
     pub pings: usize,
-    /// What was wrong with requests.
+    /// The protocol violations found in requests.
     pub complaints: Vec<String>,
 }
 
@@ -109,18 +110,18 @@ impl Omaha {
         self.with(|fleet| fleet.package = Some(Version::parse(version).unwrap()));
     }
 
-    /// The events since the last call.
+    /// Returns the events received since the previous call.
     pub fn heard(&self) -> Vec<String> {
         self.with(|fleet| std::mem::take(&mut fleet.heard))
     }
 
-    /// Every request has kept to the protocol.
+    /// Asserts that no request has violated the Omaha protocol.
     pub fn is_content(&self) {
         self.with(|fleet| assert!(fleet.complaints.is_empty(), "{:?}", fleet.complaints));
     }
 }
 
-/// One request, or `None` when the other end has gone.
+/// Serves one HTTP request. Returns `None` if the client disconnects or the request is malformed.
 async fn serve(fleet: Arc<Mutex<Fleet>>, mut stream: TcpStream) -> Option<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -147,7 +148,7 @@ async fn serve(fleet: Arc<Mutex<Fleet>>, mut stream: TcpStream) -> Option<()> {
     stream.shutdown().await.ok()
 }
 
-/// An element: the path to it, and its attributes.
+/// An XML element: its path from the root, and its attributes.
 type Element = (String, BTreeMap<String, String>);
 
 pub fn elements(text: &[u8]) -> Vec<Element> {
@@ -200,13 +201,13 @@ impl Fleet {
                 required.iter().filter(|name| has.get(**name).is_none_or(String::is_empty));
             self.complaints.extend(missing.map(|name| format!("{path} has no {name}")));
             let odd = GUIDS.iter().filter_map(|name| has.get(*name)).filter(|text| !is_guid(text));
-            self.complaints.extend(odd.map(|text| format!("{text} is no GUID")));
+            self.complaints.extend(odd.map(|text| format!("{text} is not a GUID")));
         }
         let of = |name: &'static str| {
             elements.iter().filter(move |(path, _)| path == name).map(|(_, has)| has)
         };
         if of("request").next().is_none_or(|has| has["protocol"] != "3.0") {
-            self.complaints.push("not of protocol 3.0".to_owned());
+            self.complaints.push("the protocol version is not 3.0".to_owned());
         }
         let app = of("request/app").next().unwrap();
         let (id, track, machine) = (&app["appid"], &app["track"], &app["machineid"]);
@@ -248,25 +249,26 @@ impl Fleet {
             ["3", "2", "0"] => {
                 if node.version != event["previousversion"] {
                     let (was, said) = (&node.version, &event["previousversion"]);
-                    self.complaints.push(format!("{was} ran, and not {said}"));
+                    self.complaints.push(format!("previousversion is {said}, but the node ran {was}"));
                 }
                 Status::Complete
             }
             ["3", "0", code] if code != "0" => Status::Error,
             ["3", "9", "0"] => node.status,
             other => {
-                self.complaints.push(format!("no event {other:?}"));
+                self.complaints.push(format!("unknown event {other:?}"));
                 node.status
             }
         };
     }
 
-    /// The application's status, and what is said of updates.
+    /// Handles an update check. Returns the status of the `app` element, and the `updatecheck`
+    /// element.
     fn check(&mut self, node: &mut Node) -> (&'static str, String) {
         let internal = "<updatecheck status=\"error-internal\"/>".to_owned();
         let nothing = "<updatecheck status=\"noupdate\"/>".to_owned();
         let Ok(version) = Version::parse(&node.version) else {
-            self.complaints.push(format!("{} is no version", node.version));
+            self.complaints.push(format!("{} is not a valid version", node.version));
             return ("ok", nothing);
         };
         match node.status {
@@ -316,7 +318,7 @@ pub fn answer(app: &str, status: &str, inner: &str) -> String {
     )
 }
 
-/// `{8-4-4-4-12}`.
+/// Returns whether `text` is a GUID in braces, with groups of 8, 4, 4, 4 and 12 hex digits.
 fn is_guid(text: &str) -> bool {
     let Some(inner) = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')) else {
         return false;

@@ -1,4 +1,4 @@
-//! A server of the Cincinnati protocol that says which release a node takes next.
+//! Tests pacing by a Cincinnati server, whose update graph selects the node's next release.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -25,6 +25,8 @@ async fn paced(server: &Server, current: &Version) -> Result<Paced, String> {
     ask(&server.url.join("v1/graph").unwrap(), None, who).await.map_err(|error| chain(&error))
 }
 
+/// Checks the channel for a node that runs `current`, limited by a pacer's response. Returns the
+/// target version and the reasons why other releases are held back.
 pub async fn target(lab: &Lab, current: &Version, paced: Paced) -> (Option<String>, Vec<String>) {
     let node = Node {
         id: "0123".to_owned(),
@@ -71,7 +73,7 @@ async fn of_what_the_channel_has_only_what_the_graph_leads_to_is_taken() {
         paced(&server, &Version::new(1, 1, 0)).await.unwrap()
     })
     .await;
-    assert_eq!(found, None, "it leads nowhere");
+    assert_eq!(found, None, "the graph has no edge from 1.1.0");
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! A publisher's folder over the years: several people, old copies, a timer that goes on alone.
+//! Tests long-term use of a publisher's directory: concurrent commands, outdated copies, and
+//! unattended refreshes.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -18,7 +19,7 @@ use super::{
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 fn copy(from: &Path, to: &Path) {
-    #[expect(clippy::disallowed_methods, reason = "a folder is copied as people do it")]
+    #[expect(clippy::disallowed_methods, reason = "copies a directory with cp, as a user would")]
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(copied.success());
 }
@@ -57,14 +58,15 @@ async fn what_was_published_from_elsewhere_is_not_replaced() {
         done(&mine, &publish).await;
     }
     let before = super::lab::saved(&www.join("metadata"));
-    // Yesterday's copy; and the same when it has more changes than what is published.
+    // Publishing from the outdated copy fails, even once that copy has more changes than the
+    // published channel.
     for version in ["2.0.0", "2.1.0", "2.2.0", "2.3.0"] {
         let said = refused(&old, &publish).await;
         assert!(said.contains("changes that were not made in this folder"), "{said}");
         add(&old, version).await;
     }
     assert_eq!(super::lab::saved(&www.join("metadata")), before);
-    // What the message says to do.
+    // Recover as the error message advises: mirror the published channel into the outdated copy.
     let www = www.to_str().unwrap();
     done(&old, &["mirror", www, "public", "--root", "public/metadata/1.root.json"]).await;
     add(&old, "2.4.0").await;
@@ -73,7 +75,7 @@ async fn what_was_published_from_elsewhere_is_not_replaced() {
     for version in ["1.0.0", "1.1.0", "1.2.0", "2.4.0"] {
         assert!(seen.contains(version), "{seen}");
     }
-    // Another channel may take its place.
+    // An unrelated channel may replace the published one.
     let other = dir.path().join("other");
     fs::create_dir(&other).unwrap();
     done(&other, &["init", "stable"]).await;
@@ -90,7 +92,7 @@ async fn half_a_year_without_a_release_is_no_end_where_the_key_is_there() {
     Publisher::create(dir.path(), &names, (1, 1), Lifetimes::default(), long_ago).await.unwrap();
     assert_eq!(open().refresh(now).await.unwrap(), now + 180 * DAY);
     let left = open().refresh(now + 60 * DAY).await.unwrap();
-    assert_eq!(left.as_second(), (now + 180 * DAY).as_second(), "not every day");
+    assert_eq!(left.as_second(), (now + 180 * DAY).as_second(), "the signature must not be renewed before half of its lifetime has passed");
     fs::remove_file(dir.path().join("keys/release.pem")).unwrap();
     assert_eq!(open().refresh(now + 170 * DAY).await.unwrap(), left);
     let said = open().refresh(now + 190 * DAY).await.unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! What a publisher says with `recall` and `lift-barrier`, and what nodes make of it.
+//! Tests how `rebootctl channel recall` and `lift-barrier` change the release that nodes choose.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -11,7 +11,7 @@ use semver::Version;
 
 use super::cli::{SET, done, refused};
 
-/// A folder with these releases in its channels, each offered to everybody.
+/// Initializes `channels` in `dir`, and writes the `set.json` that [`add_release`] uses.
 async fn channel(folder: &Path, channels: &[&str]) {
     done(folder, &[&["init"], channels].concat()).await;
     fs::write(folder.join("set.json"), SET).unwrap();
@@ -22,7 +22,8 @@ async fn add(folder: &Path, channel: &str, version: &str, more: &[&str]) {
     done(folder, &[&add[..], more].concat()).await;
 }
 
-/// What a node of this channel goes to which runs a release, or none yet.
+/// Returns the release that a node in `channel` chooses next. `current` is the release that it
+/// runs, if any.
 async fn next(folder: &Path, channel: &str, runs: Option<&str>) -> Option<String> {
     let shown = done(folder, &["show", "--json"]).await;
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
@@ -52,11 +53,11 @@ async fn nodes_go_back_from_what_was_recalled_with_a_way_back_and_from_nothing_e
     done(folder, &back).await;
     assert_eq!(next(folder, "stable", Some("2028.2.0")).await.as_deref(), Some("2028.1.0"));
 
-    // Half a year later.
+    // A later recall without `--back-to` must not reuse the rollback target of the earlier recall.
     add(folder, "stable", "2028.2.1", &[]).await;
     add(folder, "stable", "2028.6.0", &[]).await;
     done(folder, &["recall", "2028.6.0", "--reason", "a wrong banner"]).await;
-    assert_eq!(next(folder, "stable", Some("2028.6.0")).await, None, "they stay");
+    assert_eq!(next(folder, "stable", Some("2028.6.0")).await, None, "nodes must stay on a recalled release that has no rollback target");
     assert_eq!(next(folder, "stable", Some("2028.2.0")).await.as_deref(), Some("2028.2.1"));
     let shown = done(folder, &["show"]).await;
     let line = "recalled: it eats disks, nodes that run it roll back to 2028.1.0\n";

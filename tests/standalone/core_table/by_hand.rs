@@ -1,4 +1,4 @@
-//! `rebootctl run`, and reboots that nobody took a slot for.
+//! Tests `rebootctl run`, and the reporting of reboots that happened without a lock slot.
 
 use lockkeeper_core::{
     cycle::{
@@ -23,7 +23,8 @@ pub fn command() -> Command {
     Command { caller: me(), reason: "apt, by root".to_owned() }
 }
 
-/// One step, outside the window.
+/// Handles `event` outside the maintenance window, asserts the invariants, and returns the new
+/// state.
 fn take(state: &State, event: Event) -> State {
     let (policy, at, answered) = (policy("web-1"), now(NOON, 1000), answers(state, &event));
     let result = step(state, &policy, at, event);
@@ -32,11 +33,11 @@ fn take(state: &State, event: Event) -> State {
 }
 
 fn answer(state: &State, outcome: Outcome) -> State {
-    let Task::Running { id, .. } = state.task else { panic!("nothing is ordered: {state:?}") };
+    let Task::Running { id, .. } = state.task else { panic!("no effect is running: {state:?}") };
     take(state, done(id, outcome))
 }
 
-/// A command's cycle up to `phase`, on a machine with a staged update.
+/// Runs the cycle of a `rebootctl run` command up to `phase`, on a machine with a staged update.
 fn reach(phase: &str) -> State {
     let clear =
         || Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers: Vec::new() };

@@ -1,4 +1,5 @@
-//! A copied disk boots on another machine, in every phase of the table.
+//! Tests clone detection: a copy of the disk boots on another machine, in every situation of the
+//! transition table.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -36,6 +37,7 @@ fn machine(node: &str, hardware: &str, name: &str, addresses: &str) -> Fingerpri
     }
 }
 
+/// Returns the fingerprint of the original machine, from which the clones are copied.
 fn template() -> Fingerprint {
     machine("id", "mac-1", "web-1", "ip-1")
 }
@@ -51,7 +53,7 @@ fn startup(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> Startup {
     }
 }
 
-/// Every row of the table, as stored by the machine `writer`.
+/// Returns every situation of the transition table, as stored by the machine `writer`.
 fn stored_by(writer: &Fingerprint) -> Vec<Situation> {
     let mut rows = situations::all();
     for row in &mut rows {
@@ -168,7 +170,7 @@ fn perfect_copies_queue_under_different_nonces_and_recognise_only_their_own_slot
         ("fleet-lock", "first", true),
         ("of a copy", "a boot", false),
         ("fleet-lock", "of a copy", false),
-        // Clones made under version 0.1 share this one.
+        // Clones made under version 0.1 share the initial nonce, so it does not identify a machine.
         (&steady.nonce, "a boot", false),
     ] {
         let holder =

@@ -1,4 +1,5 @@
-//! A new variant must get its row: each is matched by name here, and each number must occur.
+//! Checks that the transition table covers every phase, task, event and outcome. Exhaustive matches
+//! give each variant an index, and every index must occur in the table.
 
 use std::collections::BTreeSet;
 
@@ -110,14 +111,14 @@ fn task(task: &Task) -> usize {
 fn occur(what: &str, numbers: impl Iterator<Item = usize>, count: usize) {
     let seen: BTreeSet<usize> = numbers.collect();
     let all: BTreeSet<usize> = (0..count).collect();
-    assert_eq!(seen, all, "every {what} has its row");
+    assert_eq!(seen, all, "the table must cover every {what} variant");
 }
 
 #[test]
 fn every_variant_has_its_row() {
     let rows = situations::all();
     occur("phase", rows.iter().map(|row| phase(&row.state.phase)), 23);
-    occur("supply task", rows.iter().map(|row| supply(&row.state.supply.task)), 3);
+    occur("preparation task", rows.iter().map(|row| supply(&row.state.supply.task)), 3);
     occur("task", rows.iter().map(|row| task(&row.state.task)), 3);
     occur("event", events::all(events::STALE).iter().map(|(_, e)| event(e)), 16);
     occur("outcome", events::outcomes().iter().map(|(_, o)| outcome(o)), 28);

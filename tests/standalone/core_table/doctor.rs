@@ -1,4 +1,5 @@
-//! What `rebootctl doctor` makes of etcd; and docs/doctor.md knows every finding.
+//! Tests the findings of `rebootctl doctor` about etcd, and checks that docs/doctor.md lists every
+//! finding.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +41,8 @@ fn member(id: u64, place: Place) -> Member {
     }
 }
 
-/// `size` members; the first runs on this machine and leads.
+/// Returns a healthy cluster of `size` members. The first member is the leader and runs on this
+/// machine.
 fn cluster(size: u64) -> Cluster {
     let place = |id| if id == 1 { Place::Here } else { Place::Elsewhere };
     Cluster { members: (1..=size).map(|id| member(id, place(id))).collect(), ..Cluster::default() }
@@ -63,7 +65,7 @@ fn alarmed(word: &str) -> Cluster {
     Cluster { alarms: vec![Alarm { member: 0xa2, word: word.to_owned() }], ..cluster(3) }
 }
 
-/// A machine of a fleet with which nothing is wrong, as far as its agent does not say otherwise.
+/// Returns the facts of a fleet machine that is healthy, apart from any problems in `agent`.
 pub fn machine(agent: Agent) -> Machine {
     Machine {
         mode: Ok(Mode::Fleet),
@@ -99,7 +101,7 @@ fn facts(cluster: Result<Cluster, String>) -> Facts {
     }
 }
 
-/// What is found beside what is well, and beside the member on this machine.
+/// Returns the findings for `cluster`, without those of severity `Ok` and without `member-here`.
 fn found(cluster: Cluster) -> Vec<Finding> {
     let mut findings = examine(&facts(Ok(cluster)));
     findings.retain(|finding| finding.severity != Severity::Ok && finding.code != "member-here");
@@ -185,7 +187,7 @@ fn every_state_of_etcd_has_its_finding() {
         assert_eq!(findings[0].severity, severity, "{code}");
         assert!(findings[0].text.contains(says), "{findings:?}");
         let fixed = !findings[0].commands.is_empty();
-        assert!(fixed || severity == Note, "{code} says nothing to do");
+        assert!(fixed || severity == Note, "{code} suggests no command");
     }
     assert_eq!(codes(&found(endpoint(Ok(0xa1)))), [""; 0]);
 }
@@ -231,7 +233,7 @@ fn a_lost_quorum_is_told_once_and_goes_on_with_the_survivor_that_is_furthest() {
     ] {
         assert!(commands.contains(part), "{commands}");
     }
-    // Without a quorum etcd cannot remove anybody.
+    // etcd cannot remove a member without a quorum.
     assert!(findings[1..].iter().all(|f| !f.commands.join("").contains("member remove")));
     let five = status(status(cluster(5), 1, |s| s.leader = Leader::None), 2, |s| {
         (s.leader, s.raft_index) = (Leader::None, Some(101));
@@ -312,9 +314,10 @@ fn from_elsewhere_nothing_is_said_of_this_machine() {
     assert_eq!(codes(&examine(&from_elsewhere)), ["etcd-well", "lock-well"]);
 }
 
-/// Calls whose argument is a finding's word.
+/// Source text of the calls that create a finding. The finding's code follows as a string literal.
 const MAKERS: [&str; 5] = ["trouble(", "warning(", "note(", "well(", "Finding::new(severity, "];
 
+/// Returns the finding codes that occur in `src/core/doctor`, outside its tests.
 fn used() -> BTreeSet<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core/doctor");
     let mut words = BTreeSet::new();
@@ -340,9 +343,9 @@ fn the_manual_lists_exactly_the_findings_there_are() {
         text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).collect();
     let listed: BTreeSet<String> = rows.iter().map(|(code, _)| (*code).to_owned()).collect();
     assert_eq!(listed, used());
-    assert_eq!(listed.len(), rows.len(), "each once");
-    assert!(rows.iter().all(|(_, meaning)| meaning.len() > 15), "each with its meaning");
-    assert!(used().contains("quorum-lost") && used().contains("halted"), "the scanner sees");
+    assert_eq!(listed.len(), rows.len(), "each finding must be listed once");
+    assert!(rows.iter().all(|(_, meaning)| meaning.len() > 15), "each finding needs a description");
+    assert!(used().contains("quorum-lost") && used().contains("halted"), "the source scan must find known codes");
 }
 
 #[test]
@@ -358,7 +361,7 @@ fn the_manual_says_which_verdicts_are_trouble_and_when() {
         let row = text.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
         let listed: BTreeSet<&str> = row.trim_end_matches(" |").split(", ").collect();
         let words = Word::ALL.iter().filter(|word| word.concern() == concern);
-        // A halt has a row of its own.
+        // The manual describes `halted` in a separate row.
         let words = words.filter(|word| **word != Word::Halted);
         let words: Vec<String> = words.map(|word| format!("`{}`", word.code())).collect();
         assert_eq!(listed, words.iter().map(String::as_str).collect(), "{when}");

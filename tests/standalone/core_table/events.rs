@@ -1,4 +1,5 @@
-//! The columns of the table: every event and every answer, in each variant that matters.
+//! The columns of the transition table: every event and effect outcome, in each variant that
+//! affects a decision.
 
 use lockkeeper_core::{
     cycle::{
@@ -15,7 +16,7 @@ use support::builders::{CHOICE, NIGHT, done, plan, rollback_request, wall};
 
 use super::by_hand;
 
-/// The id of an effect that nobody waits for.
+/// The id of an effect that the state machine is not waiting for.
 pub const STALE: EffectId = EffectId(3);
 
 fn yes(reason: &str) -> Evidence {
@@ -35,7 +36,7 @@ fn broken() -> Unfinished {
     Unfinished { broken, installed: Some("other".to_owned()), ..Unfinished::default() }
 }
 
-/// What happens without an effect.
+/// Returns the events that do not complete the running effect, with their column names.
 pub fn facts() -> Vec<(&'static str, Event)> {
     let view = SlotsView { slots: Slots::default(), queue: Vec::new(), settling: false };
     vec![
@@ -74,7 +75,7 @@ pub fn checked(plan: Option<Plan>, reboot: Evidence) -> Outcome {
     }
 }
 
-/// Every answer.
+/// Returns every effect outcome, with its column name.
 pub fn outcomes() -> Vec<(&'static str, Outcome)> {
     let text = |text: &str| text.to_owned();
     let sick = HealthReport {
@@ -129,7 +130,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
     ]
 }
 
-/// All columns, with answers to `id`.
+/// Returns all columns of the transition table. The outcomes complete the effect `id`.
 pub fn all(id: EffectId) -> Vec<(&'static str, Event)> {
     let answers = outcomes().into_iter().map(|(name, outcome)| (name, done(id, outcome)));
     facts().into_iter().chain(answers).collect()

@@ -1,4 +1,5 @@
-//! The rows that matter most, spelled out: blessing the golden record does not change these.
+//! The most important transitions, written out explicitly so that regenerating the golden file
+//! cannot change them.
 
 use lockkeeper_core::cycle::{resume::resume, step::step};
 use support::builders::{boot, words};
@@ -8,9 +9,9 @@ use super::{
     situations::{self, Situation},
 };
 
-/// Situation, event, phase after, effects.
+/// Each entry has a situation, an event, the expected phase, and the expected effects.
 const STEPS: &[(&str, &str, &str, &[&str])] = &[
-    // Nothing begins unless something is wanted and allowed.
+    // A cycle starts only if there is pending work and the policy allows it.
     ("steady, nothing to do", "tick", "steady", &[]),
     ("steady, plan staged", "tick", "probing", &["probe"]),
     ("steady, plan staged, window closed", "tick", "steady", &[]),
@@ -27,10 +28,10 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
         "steady",
         &[],
     ),
-    // What others have left half installed is finished.
+    // A cycle starts in order to finish packages that another program left half-installed.
     ("steady, nothing to do", "packages: broken", "probing", &["probe"]),
     ("steady, plan staged, window closed", "packages: broken", "steady", &[]),
-    // Without an update in between: not within an hour, and not after the third.
+    // Reboots without an update in between are at least an hour apart, and limited to three.
     ("steady, reboot pending an hour after the last", "tick", "probing", &["probe"]),
     ("steady, reboot pending sooner after the last", "tick", "steady", &[]),
     ("steady, reboot pending after three", "tick", "steady", &[]),
@@ -47,17 +48,18 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     // A denied plan is not staged again.
     ("steady, checking with plan 1 denied", "checked: plan 1", "steady", &[]),
     ("steady, checking", "checked: plan 1", "steady", &["stage"]),
-    // Unknown is a no.
+    // A probe with an unknown result blocks the cycle.
     ("probing", "probed: clear", "queued", &["acquire-slot"]),
     ("probing", "probed: inhibited", "steady", &[]),
-    // Judged once the slot is held: before, another node may be down in its turn.
+    // The etcd quorum counts only once the slot is held. Until then, another node may be down for
+    // its own update.
     ("probing", "probed: quorum", "queued", &["acquire-slot"]),
     ("probing", "probed: unknown", "steady", &[]),
     ("probing", "failed", "steady", &[]),
     ("preflight", "probed: unknown", "releasing", &["release"]),
     ("preflight", "failed", "releasing", &["release"]),
     ("preflight, window closed since", "probed: clear", "releasing", &["release"]),
-    // A hook that says no ends it with nothing disturbed, and what was drained is undrained.
+    // A failed hook aborts the cycle before any change, and a drained node is undrained.
     ("probing", "hook failed", "steady", &[]),
     ("preflight", "hook failed", "releasing", &["release"]),
     ("draining", "hook failed", "returning", &["undrain"]),
@@ -71,22 +73,23 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("deciding", "evidence: reboot", "rebooting", &["reboot"]),
     ("deciding, reboot asked for", "evidence: none", "rebooting", &["reboot"]),
     ("deciding, window closed since", "evidence: reboot", "restoring", &["restore"]),
-    // The same reasons do not cause another reboot.
+    // A reboot that did not clear its reasons is not repeated.
     (
         "deciding after a reboot for the kernel that did not help",
         "evidence: reboot",
         "restoring",
         &["restore"],
     ),
-    // A slot that comes while leaving is given back; leaving is never forgotten.
+    // A slot that is granted while the node leaves the queue is released. Leaving is retried until
+    // it succeeds.
     ("queued, window closed since", "tick", "leaving", &["leave-queue"]),
     ("queued, window closed since", "slot granted", "preflight", &["preflight"]),
     ("leaving", "left queue: held", "releasing", &["release"]),
     ("leaving", "left queue", "probing", &["probe"]),
     ("leaving", "failed", "leaving", &[]),
-    // An admin may call it off as long as nothing was changed.
+    // An admin may cancel the cycle as long as nothing has been changed.
     ("draining", "ask cancel", "returning", &["undrain"]),
-    // Nothing but an answer ends an apply.
+    // The `applying` phase ends only with the outcome of the apply.
     ("applying, first order", "tick", "applying", &[]),
     ("applying, first order", "ask cancel", "applying", &[]),
     ("applying, window closed since", "tick", "applying", &[]),
@@ -94,12 +97,13 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("applying, first order", "apply refused", "returning", &["undrain"]),
     ("applying, second order", "apply refused", "failed", &["halt"]),
     ("applying, first order", "apply failed", "failed", &["halt"]),
-    // Packages that failed by themselves are left out from now on, and halt nobody.
+    // Packages that fail on their own are left out of later plans, and do not halt the group.
     ("applying, first order", "packages failed", "undoing", &["undo"]),
     ("applying, first order", "failed", "applying", &[]),
     ("applying, tenth order", "failed", "failed", &["halt"]),
     ("applying, to be ordered again now", "tick", "applying", &["apply"]),
-    // A boot that installs is a reboot like any other; what has come of it is asked after it.
+    // An installation at boot follows the rules for any reboot. Its result is queried after the
+    // boot.
     ("recording before a boot that installs", "recorded", "rebooting", &["apply-at-boot"]),
     (
         "recording before a boot that installs, window closed since",
@@ -114,11 +118,11 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("rebooting to install, second request", "apply refused", "rebooting", &[]),
     ("rebooting to install, overdue after five requests", "tick", "failed", &["halt"]),
     ("booted to install, first order", "applied", "deciding", &["read-evidence"]),
-    // The workload may not have come back, whatever became of the packages.
+    // After the boot the workloads need restoring, even if no package was installed.
     ("booted to install, first order", "apply refused", "restoring", &["restore"]),
     ("booted to install, second order", "apply refused", "failed", &["halt"]),
     ("booted to install, first order", "apply failed", "failed", &["halt"]),
-    // Only the one request there was, known to be refused, is no reboot to wait for.
+    // The node stops waiting for a reboot only if its sole request is known to have been refused.
     ("rebooting, first request", "reboot accepted", "rebooting", &[]),
     ("rebooting, first request", "reboot refused", "restoring", &["restore"]),
     ("rebooting, first request", "failed", "rebooting", &[]),
@@ -127,7 +131,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("rebooting, accepted, overdue", "tick", "rebooting", &["reboot"]),
     ("rebooting, overdue, window closed since", "tick", "rebooting", &[]),
     ("rebooting, overdue after five requests", "tick", "failed", &["halt"]),
-    // The slot goes back only after the node was healthy for the settle time.
+    // The slot is released only after the node has been healthy for `verify.settle`.
     ("restoring", "failed", "restoring", &[]),
     ("restoring, failed four times", "failed", "verifying", &["verify"]),
     ("verifying", "verified: healthy", "verifying", &[]),
@@ -138,35 +142,38 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("verifying for ten minutes", "verified: failing", "failed", &["halt"]),
     ("verifying for ten minutes", "failed", "failed", &["halt"]),
     ("confirming, failed four times", "failed", "returning", &["undrain"]),
-    // An undrain follows every drain, however long it takes, and the slot stays until then.
+    // Every drain is followed by an undrain. The slot is held until that succeeds, however long it
+    // takes.
     ("returning, done", "undrained", "releasing", &["release"]),
     ("returning, gave back", "undrained", "releasing", &["release"]),
     ("returning, rolled back", "undrained", "releasing", &["release"]),
     ("returning, failed ten times", "failed", "returning", &[]),
     ("releasing, done", "failed", "releasing", &[]),
     ("releasing, done", "released", "steady", &[]),
-    // What is also missing after a reboot with the previous packages was not the update's fault.
+    // A workload that is still missing after a rollback and a reboot was not broken by the update.
     ("undone, the same missing for ten minutes", "verified: failing", "failed", &["halt"]),
-    // Somebody takes the machine as it is.
+    // An admin accepts the machine's current state despite its failures.
     ("failed, not healthy, group halted", "accept", "confirming", &["confirm"]),
     ("undone, not healthy for ten minutes", "accept", "confirming", &["confirm"]),
     ("failed to reboot to install", "accept", "failed", &[]),
     ("applying, first order", "accept", "applying", &[]),
     ("steady, nothing to do", "accept", "steady", &[]),
-    // A newer version is tried where one has failed, as soon as the group goes on; if nothing comes of it,
-    // the slot is kept.
+    // A failed node tries a newer plan as soon as its group is resumed. If that attempt is aborted,
+    // the node keeps its slot.
     ("failed, the group goes on, another plan staged", "tick", "preflight", &["preflight"]),
     ("failed, not healthy, group halted", "tick", "failed", &[]),
     ("looking before a plan that may cure", "probed: clear", "draining", &["drain"]),
     ("looking before a plan that may cure", "probed: inhibited", "failed", &["verify"]),
     ("draining before a plan that may cure", "drained", "applying", &["apply"]),
     ("draining before a plan that may cure", "ask cancel", "failed", &["verify"]),
-    // Without any update.
+    // A rehearsal runs the cycle without installing an update.
     ("steady, plan staged", "ask rehearsal", "probing", &["probe"]),
-    // What failed keeps the slot until it is healthy, and for a reboot that may come, for ever.
+    // A failed node keeps its slot until it is healthy, or indefinitely if a requested reboot may
+    // still happen.
     ("failed, group not halted, to stay so", "failed", "failed", &[]),
     ("failed, group not halted, to stay so", "halted", "failed", &[]),
-    // What failed is undone, once, also when the halt cannot be published; a reboot cannot be.
+    // A failed update is rolled back once, even if the halt cannot be published. A failed reboot
+    // cannot be rolled back.
     ("failed, group not halted yet", "halted", "undoing", &["undo"]),
     ("failed, group not halted yet", "failed", "undoing", &["undo"]),
     ("failed to reboot, group not halted yet", "halted", "failed", &[]),
@@ -178,7 +185,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("undoing, tenth order", "failed", "failed", &["verify"]),
     ("undoing, group not halted yet", "undo failed", "failed", &["halt"]),
     ("undone, not healthy for ten minutes", "verified: failing", "failed", &["verify"]),
-    // Nobody goes on before the group is halted.
+    // After a failure, the slot is not released until the group has been halted.
     ("undone, group not halted, confirming", "confirmed", "failed", &["halt"]),
     ("undone, confirming", "confirmed", "returning", &["undrain"]),
     ("releasing, rolled back", "released", "steady", &[]),
@@ -188,7 +195,8 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("failed to reboot, healthy for 30 s", "verified: healthy", "failed", &[]),
 ];
 
-/// Situation, boot (1 = the same), phase after, effects.
+/// Each entry has a situation, the boot in which the agent restarts (1 means no reboot), the
+/// expected phase, and the expected effects.
 const RESTARTS: &[(&str, u32, &str, &[&str])] = &[
     ("steady, nothing to do", 1, "steady", &[]),
     ("probing", 1, "probing", &["probe"]),
@@ -240,7 +248,7 @@ const RESTARTS: &[(&str, u32, &str, &[&str])] = &[
 ];
 
 fn situation(name: &str) -> Situation {
-    situations::all().into_iter().find(|row| row.name == name).unwrap_or_else(|| panic!("{name}?"))
+    situations::all().into_iter().find(|row| row.name == name).unwrap_or_else(|| panic!("unknown situation: {name}"))
 }
 
 #[test]

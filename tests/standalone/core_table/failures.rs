@@ -1,4 +1,5 @@
-//! What administrators are told about a failed update, and when the update is cleared of blame.
+//! Tests how a failed update is reported to administrators, and when the update is ruled out as the
+//! cause.
 
 use std::time::Duration;
 
@@ -25,13 +26,13 @@ use support::{
 const NGINX_ERROR: &str =
     "[emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
 
-/// Longer than `verify.timeout` after the state's phase began.
+/// Returns a time that is more than `verify.timeout` after the start of the current phase.
 fn late(state: &State) -> Now {
     now(NIGHT, state.entered.mono.0 + 601_000)
 }
 
 fn answer(state: &State, outcome: Outcome) -> State {
-    let Task::Running { id, .. } = state.task else { panic!("nothing is ordered: {state:?}") };
+    let Task::Running { id, .. } = state.task else { panic!("no effect is running: {state:?}") };
     step(state, &policy("web-1"), late(state), done(id, outcome)).state
 }
 
@@ -47,7 +48,7 @@ fn rolling_back(report: HealthReport) -> State {
     answer(&failed, Outcome::Halted)
 }
 
-/// The node is unhealthy with the update, and again after the rollback.
+/// Returns the state of a node that was unhealthy after the update and again after the rollback.
 fn fails_twice(reports: [HealthReport; 2], notes: Option<&str>, reboots: bool) -> State {
     let [first, second] = reports;
     let deciding =
@@ -64,7 +65,7 @@ fn fails_twice(reports: [HealthReport; 2], notes: Option<&str>, reboots: bool) -
 
 fn reason_of(state: &State) -> &str {
     let (Phase::Failed { reason, .. } | Phase::Undoing { reason, .. }) = &state.phase else {
-        panic!("it has not failed: {:?}", state.phase);
+        panic!("the cycle has not failed: {:?}", state.phase);
     };
     reason
 }
@@ -195,7 +196,8 @@ fn old_and_new_programs_read_each_others_answers_to_undo() {
     assert_eq!(from_old_executor, UndoAnswer { notes: Vec::new(), ..new });
 }
 
-/// Samples a script every minute. Returns the first verdict and its minute.
+/// Samples a package's maintainer script once a minute, applying `change` before each sample.
+/// Returns the minute of the first verdict, and that verdict.
 fn first_verdict(change: fn(&mut Script, u32)) -> Option<(u32, Verdict)> {
     let process = |pid, program: &str| Process { pid, program: program.to_owned() };
     let mut script = Script {

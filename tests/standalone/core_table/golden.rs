@@ -1,4 +1,5 @@
-//! The golden record: for each situation, the events with the same result together in one entry.
+//! Renders the transition table and compares it with the golden file `table.txt`. For each
+//! situation, events with the same result share one entry.
 
 use std::{fmt::Write, fs, path::PathBuf};
 
@@ -33,9 +34,9 @@ fn the_table_is_as_recorded() {
     if let Some((n, (was, is))) =
         recorded.lines().zip(table.lines()).enumerate().find(|(_, (was, is))| was != is)
     {
-        panic!("line {}: recorded {was:?}, is {is:?}; BLESS=1 records what is", n + 1);
+        panic!("line {}: expected {was:?}, got {is:?}; set BLESS=1 to regenerate table.txt", n + 1);
     }
-    assert_eq!(recorded.lines().count(), table.lines().count(), "BLESS=1 records what is");
+    assert_eq!(recorded.lines().count(), table.lines().count(), "set BLESS=1 to regenerate table.txt");
 }
 
 fn table() -> String {
@@ -58,7 +59,7 @@ fn table() -> String {
     text
 }
 
-/// Results in the order they first occur, each with the names of what leads to it.
+/// Groups event names by their result, in the order in which the results first occur.
 fn grouped(rows: impl Iterator<Item = (&'static str, String)>) -> Vec<(Vec<&'static str>, String)> {
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
     for (name, result) in rows {
@@ -147,7 +148,7 @@ fn task(row: &Situation, state: &State) -> String {
     }
 }
 
-/// What a step changed beside phase and task.
+/// Describes the state changes of a step, other than those to the phase and its task.
 fn changes(row: &Situation, after: &State) -> Vec<String> {
     let before = &row.state;
     let yes = |option: bool| if option { "some" } else { "none" };

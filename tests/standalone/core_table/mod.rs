@@ -1,14 +1,15 @@
-//! The core as a table: what each event leads to in each phase, and what each restart does.
+//! Table-driven tests of the core's state machine: the result of every event and of a restart, in
+//! every phase.
 //!
-//! `core/table.txt` is the golden record; `BLESS=1` writes it again. Whatever it says, the promises
-//! below hold for every row, so that blessing cannot hide a broken one.
+//! `table.txt` is the golden file, and `BLESS=1` regenerates it. The `invariants` module checks
+//! every row independently of that file, so regenerating it cannot hide a violation.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::print_stdout,
     clippy::unnecessary_wraps,
     clippy::struct_excessive_bools,
-    reason = "builders, reports and switches of the tests"
+    reason = "test helpers may panic, print, always return a value and have many flags"
 )]
 
 mod by_hand;

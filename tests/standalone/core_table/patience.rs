@@ -1,4 +1,5 @@
-//! What is still starting has not failed: no time limit, no undo and no reboot interrupts it.
+//! Tests that a workload that is still starting does not count as failed, and that no timeout,
+//! rollback or reboot interrupts it.
 
 use lockkeeper_core::{
     cycle::{
@@ -13,7 +14,7 @@ use support::builders::{
     NIGHT, NOON, boot, done, job, now, plan, policy, running, staged, wall, words,
 };
 
-/// In seconds; `verify.timeout` is ten minutes.
+/// One hour in seconds. For comparison, `verify.timeout` is ten minutes in these tests.
 const HOUR: u64 = 3600;
 
 fn db(missed: bool) -> Awaited {
@@ -26,11 +27,12 @@ fn report(failing: &[&str], awaited: Vec<Awaited>) -> Outcome {
     Outcome::Verified(HealthReport { failing, awaited, ..HealthReport::default() })
 }
 
-/// The answer to the effect that runs, `secs` after the start; one that is to come later is ordered first.
+/// Completes the phase's effect with `outcome`, `secs` seconds after the start. A tick first starts
+/// the effect if it was postponed.
 fn answer(state: &State, secs: u64, outcome: Outcome) -> Step {
     let at = now(NIGHT + i64::try_from(secs).unwrap(), secs * 1000);
     let ordered = step(state, &policy("web-1"), at, Event::Tick).state;
-    let Task::Running { id, .. } = ordered.task else { panic!("nothing runs: {ordered:?}") };
+    let Task::Running { id, .. } = ordered.task else { panic!("no effect is running: {ordered:?}") };
     step(&ordered, &policy("web-1"), at, done(id, outcome))
 }
 
@@ -67,7 +69,7 @@ fn a_node_is_healthy_without_what_did_not_run_before_and_not_without_what_did() 
     for (missed, word) in [(true, "verifying"), (false, "confirming")] {
         let first = answer(&verifying(), 5, report(&[], vec![db(missed)])).state;
         let later = answer(&first, HOUR, report(&[], vec![db(missed)])).state;
-        assert_eq!(later.phase.word(), word, "missed: {missed}");
+        assert_eq!(later.phase.word(), word, "required: {missed}");
     }
 }
 
@@ -84,7 +86,7 @@ fn neither_an_undo_nor_a_reboot_begins_while_something_is_starting() {
         for secs in [10, 20, 600] {
             assert_eq!(code(&state), "still-starting", "{effect}");
             let next = answer(&state, secs, report(&["x"], vec![db(false)]));
-            assert_eq!(words(&next), [""; 0], "{effect}: only looked at again, later");
+            assert_eq!(words(&next), [""; 0], "{effect}: only another poll must be scheduled");
             state = next.state;
         }
         let next = answer(&state, 700, report(&["x"], Vec::new()));
@@ -94,7 +96,7 @@ fn neither_an_undo_nor_a_reboot_begins_while_something_is_starting() {
         else {
             panic!("{effect}: {:?}", next.state.phase)
         };
-        assert_eq!(tries, 1, "{effect}: what was not begun is no try");
+        assert_eq!(tries, 1, "{effect}: a postponed effect must not count as an attempt");
     }
 }
 

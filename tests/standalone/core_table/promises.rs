@@ -1,4 +1,4 @@
-//! What holds for every row, whatever the golden record says.
+//! Checks the invariants on every row of the transition table, independently of the golden file.
 
 use lockkeeper_core::cycle::{
     effect::{Effect, EffectId},
@@ -45,7 +45,7 @@ fn every_step_keeps_the_promises() {
 #[test]
 fn every_restart_keeps_the_promises() {
     each_restart(|row, name, n, result| {
-        // A reboot has ended whatever ran.
+        // A reboot ends the running effect, so that effect counts as completed.
         let kept = step_keeps_promises(&row.state, result, &row.policy, row.now, n != 1);
         assert_eq!(kept, Ok(()), "{name}");
     });
@@ -81,18 +81,19 @@ fn an_answer_to_something_else_is_never_taken_for_success() {
     });
 }
 
-/// The effects are numbered upwards from the state's counter; each is awaited by its task.
+/// Asserts that effect ids count up from the state's counter, and that the phase's task waits for
+/// the cycle effect.
 fn orders_are_sound(before: &State, result: &Step, name: &str) {
     let first = before.next_effect;
     let ids: Vec<u64> = result.effects.iter().map(|(id, _)| id.0).collect();
     let expected: Vec<u64> = (first..first + ids.len() as u64).collect();
-    assert_eq!(ids, expected, "{name}: numbered in order");
-    assert_eq!(result.state.next_effect, first + ids.len() as u64, "{name}: counted");
+    assert_eq!(ids, expected, "{name}: effect ids must be consecutive");
+    assert_eq!(result.state.next_effect, first + ids.len() as u64, "{name}: next_effect must advance");
     let of = |supply: bool| -> Vec<(EffectId, &Effect)> {
         let all = result.effects.iter().filter(|(_, effect)| is_supply(effect) == supply);
         all.map(|(id, effect)| (*id, effect)).collect()
     };
-    assert!(of(true).len() <= 1, "{name}: one supply effect at most");
+    assert!(of(true).len() <= 1, "{name}: more than one preparation effect");
     match (of(false).as_slice(), &result.state.task) {
         ([], _) => {}
         ([(id, _)], Task::Running { id: awaited, .. }) => assert_eq!(id, awaited, "{name}"),
@@ -109,18 +110,19 @@ fn every_order_has_its_number_and_is_awaited() {
 #[test]
 fn nothing_is_left_without_an_answer_to_come_or_a_time_to_act() {
     let check = |row: &Situation, name: &str, result: &Step| {
-        // The end of a command comes from its caller.
+        // The `running` phase has no effect: the caller of `rebootctl run` ends it.
         let idle = matches!(result.state.phase, Phase::Steady | Phase::Running { .. });
         assert!(idle || result.state.task != Task::Due, "{name}");
         let wakeup = next_wakeup(&result.state, row.now);
-        assert!(wakeup > row.now.mono, "{name}: wakes up at once, for ever");
-        assert!(wakeup.since(row.now.mono).as_secs() <= 60, "{name}: looks once a minute");
+        assert!(wakeup > row.now.mono, "{name}: an immediate wakeup would cause a busy loop");
+        assert!(wakeup.since(row.now.mono).as_secs() <= 60, "{name}: must wake up at least once a minute");
     };
     each_row(|row, name, _, result| check(row, name, result));
     each_restart(|row, name, _, result| check(row, name, result));
 }
 
-/// A restart orders the running effect again; only its counters tell.
+/// Returns the state and effect names of `step`, with ids and attempt counters zeroed. A restart
+/// issues the running effect again, which changes only those counters.
 fn without_counters(step: &Step) -> (State, Vec<&'static str>) {
     let mut state = step.state.clone();
     state.next_effect = 0;
@@ -142,7 +144,7 @@ fn restarting_twice_is_restarting_once() {
         if let (Phase::Rebooting { .. }, Phase::Failed { .. }) =
             (&once.state.phase, &twice.state.phase)
         {
-            assert!(name.contains("rebooting"), "{name}: the last request has been made");
+            assert!(name.contains("rebooting"), "{name}: only the last reboot request may fail on a second restart");
             return;
         }
         assert_eq!(without_counters(&twice), without_counters(once), "{name}");
@@ -158,7 +160,7 @@ fn only_a_new_boot_id_ends_the_wait_for_a_reboot_on_a_restart() {
         match (n, &result.state.phase) {
             (1, Phase::Rebooting { .. }) | (2, Phase::Restoring { .. }) => {}
             (2, Phase::Applying { job, .. }) => assert!(job.at_boot, "{name}"),
-            (1, Phase::Failed { .. }) => assert!(name.contains("fi"), "{name}: five requests"),
+            (1, Phase::Failed { .. }) => assert!(name.contains("fi"), "{name}: must fail only after five reboot requests"),
             (_, phase) => panic!("{name}: {}", phase.word()),
         }
     });

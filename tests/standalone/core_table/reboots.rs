@@ -1,4 +1,5 @@
-//! Nobody's installation is cut in two by a reboot, and reboots have an end.
+//! Tests that a reboot never interrupts another program's package installation, and that repeated
+//! reboots are limited.
 
 use lockkeeper_core::{
     cycle::{
@@ -23,7 +24,8 @@ fn probed(blockers: Vec<Blocker>) -> Outcome {
     Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
-/// The phase after a look for blockers that has seen this, and the word that explains it.
+/// Completes a probe that found the package state `packages`. Returns the resulting phase name and
+/// verdict code.
 fn looked(state: &State, job: Job, seen: &Unfinished) -> (String, String) {
     let probing = running(state.clone(), Phase::Probing { job });
     let outcome = probed(seen.blockers(BrokenPackages::Block).to_vec());
@@ -47,7 +49,7 @@ fn nothing_disturbs_whoever_installs_packages_and_no_reboot_comes_before_they_ar
         ("an update", plan(), &at_work, waits("packages-at-work")),
         ("a reboot", job(None), &at_work, waits("packages-at-work")),
         ("a reboot asked for", asked(), &at_work, waits("packages-at-work")),
-        // It finishes them before it begins.
+        // An update finishes the half-installed packages before it installs its own.
         ("an update", plan(), &broken, goes.clone()),
         ("an update at boot", Job { at_boot: true, ..plan() }, &broken, waits("packages-broken")),
         ("a reboot", job(None), &broken, waits("packages-broken")),
@@ -60,7 +62,8 @@ fn nothing_disturbs_whoever_installs_packages_and_no_reboot_comes_before_they_ar
     }
 }
 
-/// A reboot of its own, from the request for it to the first look afterwards.
+/// Simulates a reboot without an update, from boot `n` to boot `n + 1`, and returns the steady
+/// state afterwards.
 fn reboots_for(mut state: State, n: u32, reasons: &[&str], mono: u64) -> State {
     let reasons = reasons.iter().map(ToString::to_string).collect();
     let (job, requests) = (job(None), 1);
@@ -70,7 +73,8 @@ fn reboots_for(mut state: State, n: u32, reasons: &[&str], mono: u64) -> State {
     State { phase: Phase::Steady, ..after }
 }
 
-/// A check that finds nothing but reasons for a reboot; whether another one follows.
+/// Completes an update check that finds no updates but has `reasons` for a reboot. Returns whether
+/// a reboot cycle starts.
 fn another(state: &mut State, reasons: &[&str], mono: u64) -> bool {
     let reasons = reasons.iter().map(ToString::to_string).collect();
     state.supply.task = SupplyTask::Checking { id: EffectId(7) };
@@ -93,12 +97,13 @@ fn a_unit_that_finds_another_reason_at_each_boot_reboots_the_machine_three_times
     assert!(another(&mut state, &["driver-0"], 1000));
     for n in 1..=3 {
         state = reboots_for(state, n, &["driver"], 1000);
-        assert!(!another(&mut state, &[&format!("driver-{n}")], 2000), "{n}: at once");
+        assert!(!another(&mut state, &[&format!("driver-{n}")], 2000), "{n}: must not reboot again immediately");
         assert_eq!(another(&mut state, &[&format!("driver-{n}")], 1000 + HOUR), n < 3, "{n}");
     }
     let why = explain(&state, &policy("web-1"), now(NIGHT, 2 * HOUR)).verdict;
     assert_eq!(why.code, "reboot-limit", "{}", why.text);
-    // What is written down is read again, and what the last release has written, too.
+    // The reboot count survives serialization, and a state from the previous release, which lacks
+    // these fields, still loads.
     let text = serde_json::to_string(&state).unwrap();
     assert_eq!(serde_json::from_str::<State>(&text).unwrap().reboots, state.reboots);
     let mut old: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -117,7 +122,7 @@ fn a_part_of_the_reasons_is_no_reason_for_another_reboot_until_it_comes_anew() {
         explain(&state, &policy("web-1"), now(NIGHT, day)).verdict.text,
         "nothing to install"
     );
-    // That of libc6 was answered: it is a new one.
+    // The reboot cleared the libc6 reason, so its return counts as a new reason.
     assert!(another(&mut state, &["driver", "libc6"], 2 * day));
 }
 
@@ -171,7 +176,8 @@ fn what_others_have_left_half_installed_is_finished_once_and_then_waits_for_them
     assert_eq!(explain(&again, &policy, at).verdict.code, "packages-broken");
     let other = step(&again, &policy, at, broken(&["lab-b 1 is half-configured"])).state;
     assert_eq!(other.phase.word(), "probing");
-    // A boot that installs comes after that, and any other update does it itself.
+    // An installation at boot must wait for the repair. A normal update repairs the packages
+    // itself.
     let mut staged = State { staged: staged(at).staged, ..seen };
     assert!(gate::wanted(&staged, &policy).unwrap().plan.is_some());
     assert_eq!(

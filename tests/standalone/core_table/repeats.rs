@@ -1,4 +1,4 @@
-//! Effects that are ordered again: after a failure, or at an administrator's request.
+//! Tests effects that are issued again, after a failure or at an administrator's request.
 
 use lockkeeper_core::{
     cycle::{

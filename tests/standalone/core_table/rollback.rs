@@ -1,4 +1,4 @@
-//! `rebootctl rollback`: the cycle that rolls back a confirmed update.
+//! Tests `rebootctl rollback`, the cycle that rolls back a confirmed update.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn quick_policy() -> Policy {
     Policy { verify_settle: Duration::ZERO, verify_timeout: Duration::ZERO, ..policy("web-1") }
 }
 
-/// One step, outside the window.
+/// Handles `event` outside the maintenance window, and asserts the invariants.
 fn take(state: &State, event: Event) -> Step {
     let (policy, answered) = (quick_policy(), answers(state, &event));
     let result = step(state, &policy, noon(), event);
@@ -40,7 +40,7 @@ fn take(state: &State, event: Event) -> Step {
 }
 
 fn answer(state: &State, outcome: Outcome) -> Step {
-    let Task::Running { id, .. } = state.task else { panic!("nothing is ordered: {state:?}") };
+    let Task::Running { id, .. } = state.task else { panic!("no effect is running: {state:?}") };
     take(state, done(id, outcome))
 }
 
@@ -73,7 +73,8 @@ fn successes() -> [Outcome; 12] {
     ]
 }
 
-/// The cycle of a requested rollback up to `phase`, on a machine that has staged another update.
+/// Runs the cycle of a requested rollback up to `phase`, on a machine that has staged another
+/// update.
 pub fn reach(phase: &str) -> State {
     let mut outcomes = successes().into_iter();
     let mut state = take(&staged(noon()), request(true)).state;

@@ -1,4 +1,5 @@
-//! The rows of the table: every phase, in each variant that decides differently.
+//! The rows of the transition table: every phase, in each variant that leads to different
+//! decisions.
 
 use std::collections::BTreeMap;
 
@@ -24,17 +25,18 @@ use support::builders::{
 
 use super::{by_hand, rollback};
 
-/// One row's beginning: what the agent knows, what the admin wants, and when it is.
+/// The starting point of one row of the transition table: the agent's state, the policy, and the
+/// time.
 pub struct Situation {
     pub name: &'static str,
     pub state: State,
     pub policy: Policy,
     pub now: Now,
-    /// The effect that answers are for.
+    /// The id of the effect that the outcomes in this row complete.
     pub id: EffectId,
 }
 
-/// Mono time of every row; the phases were entered a minute before.
+/// The monotonic time of every row, in milliseconds. Each row's phase was entered a minute earlier.
 const MONO: u64 = 10_000_000;
 const ENTERED: u64 = MONO - 60_000;
 
@@ -46,7 +48,7 @@ fn row(name: &'static str, state: State) -> Situation {
     Situation { name, state, policy: policy("web-1"), now: open(), id: EffectId(7) }
 }
 
-/// The same outside the window.
+/// Returns a row whose time is outside the maintenance window.
 fn closed(name: &'static str, state: State) -> Situation {
     Situation { now: now(NOON, MONO), ..row(name, state) }
 }
@@ -55,17 +57,17 @@ fn entered() -> Now {
     now(NIGHT - 60, ENTERED)
 }
 
-/// In `phase`, a plan staged.
+/// Returns a state in `phase`, with a staged plan and a running effect.
 fn in_phase(phase: Phase) -> State {
     running(staged(entered()), phase)
 }
 
-/// In `phase` with an earlier effect that failed `tries` times.
+/// Returns a state in `phase` whose effect has already failed `tries` times.
 fn in_phase_after(tries: u32, phase: Phase) -> State {
     State { task: Task::Running { id: EffectId(7), tries, since: None }, ..in_phase(phase) }
 }
 
-/// Waiting in `phase` until `at`.
+/// Returns a state in `phase` whose effect is postponed until the monotonic time `at`.
 fn waiting(at: u64, phase: Phase) -> State {
     let at = Mono(at);
     let since = entered().wall;
@@ -80,17 +82,17 @@ fn reboot_only() -> Job {
     job(None)
 }
 
-/// The plan is to be installed at boot.
+/// Returns a job that installs its plan during the next boot.
 fn at_boot() -> Job {
     Job { at_boot: true, ..p() }
 }
 
-/// The plan is a system, which runs.
+/// Returns the job of a system image that has booted and is on trial.
 fn trial() -> Job {
     Job { purpose: Purpose::Image, ..p() }
 }
 
-/// It is to be tried.
+/// Returns the job of a system image that has yet to be booted for its trial.
 fn to_try() -> Job {
     Job { at_boot: true, ..trial() }
 }
@@ -111,7 +113,7 @@ fn verifying(healthy_since: Option<u64>) -> Phase {
     Phase::Verifying { job: p(), healthy_since: healthy_since.map(Mono), failing: Vec::new() }
 }
 
-/// A plan that has failed is denied.
+/// Marks plan 0 as denied, as it would be after failing on this machine.
 fn denied_here(mut state: State) -> State {
     state.denied = denied(plan(0).id);
     state
@@ -132,7 +134,7 @@ fn failed(cause: Cause, halted: bool, healthy_since: Option<u64>) -> Phase {
     Phase::Failed { job: p(), cause, reason, halted, healthy_since: healthy_since.map(Mono) }
 }
 
-/// The group goes on, and another plan is staged.
+/// Changes `state` so that the group is no longer halted and a newer plan is staged.
 fn resumed(mut state: State) -> State {
     let view = SlotsView { slots: Slots::default(), queue: Vec::new(), settling: false };
     state.store.view = Some([("default".to_owned(), view)].into());
@@ -140,14 +142,14 @@ fn resumed(mut state: State) -> State {
     state
 }
 
-/// A newer plan after one that failed.
+/// Returns a job that installs a newer plan to recover from a failed one.
 fn cure() -> Job {
     let reason = "web.service is failed".to_owned();
     let failure = Failure { job: p(), cause: Cause::Health, reason };
     Job { cures: Some(Box::new(failure)), ..job(Some(plan(1).id)) }
 }
 
-/// The plan that one of the checks in the table brings, denied.
+/// Returns a map of denied plans that contains only `id`.
 pub fn denied(id: PlanId) -> BTreeMap<PlanId, Denied> {
     BTreeMap::from([(id, Denied { reason: "it broke".to_owned(), at: entered().wall })])
 }
@@ -158,7 +160,7 @@ fn checking(mut state: State) -> State {
     state
 }
 
-/// The phase's effect where 7 is a check.
+/// Returns the phase's task for rows in which effect id 7 belongs to a check or to staging.
 fn phase_task() -> Task {
     Task::Running { id: EffectId(6), tries: 0, since: None }
 }
@@ -168,7 +170,7 @@ fn hold_off(until: u64) -> Option<HoldOff> {
     Some(HoldOff { until: Mono(until), why })
 }
 
-/// Every row, in the order of the cycle.
+/// Returns every row of the transition table, in the order of the cycle.
 pub fn all() -> Vec<Situation> {
     [supply(), waits(), queue(), held(), reboots(), ends(), failures(), systems(), rollbacks()]
         .into_iter()
@@ -272,7 +274,7 @@ fn waits() -> Vec<Situation> {
     ]
 }
 
-/// In `phase`, with a stage made before the rules were changed.
+/// Returns a state in `phase` whose plan was staged before the package selection rules changed.
 fn other_rules(phase: Phase) -> State {
     let mut state = in_phase(phase);
     state.staged =

@@ -1,4 +1,5 @@
-//! Why things are as they are: each wait has its word, and docs/verdicts.md knows every word.
+//! Tests that `explain` gives the right verdict for every wait, and that docs/verdicts.md lists
+//! every verdict code.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +46,7 @@ fn open() -> Now {
 
 struct Case {
     code: &'static str,
-    /// Words the sentence must have.
+    /// Text that the verdict's message must contain.
     says: &'static str,
     state: State,
     schedule: Schedule,
@@ -57,7 +58,7 @@ fn case(code: &'static str, says: &'static str, state: State) -> Case {
     Case { code, says, state, schedule: nightly(), act: true, now: open() }
 }
 
-/// The same while something is starting.
+/// Adds a unit that is still starting to the state of `case`.
 fn still_starting(mut case: Case) -> Case {
     let text = "db.service is activating (start)".to_owned();
     let awaited = Awaited { text, since: None, missed: true };
@@ -357,7 +358,7 @@ fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The rows of docs/verdicts.md: "| `code` | meaning |".
+/// Returns the meaning of each verdict code, from the table in docs/verdicts.md.
 fn documented() -> BTreeMap<String, String> {
     let text = fs::read_to_string(root().join("docs/verdicts.md")).unwrap();
     let rows = text.lines().filter_map(|line| {
@@ -372,16 +373,18 @@ fn the_manual_lists_exactly_the_words_there_are() {
     let listed = documented();
     let words: BTreeSet<String> = Word::ALL.iter().map(|word| word.code().to_owned()).collect();
     assert_eq!(listed.keys().cloned().collect::<BTreeSet<_>>(), words);
-    assert!(listed.values().all(|meaning| meaning.len() > 15), "each with its meaning");
+    assert!(listed.values().all(|meaning| meaning.len() > 15), "each verdict needs a description");
 }
 
-/// Waits that are as they should be, and work that goes on.
+/// The verdict codes for normal waits and work in progress, which `doctor` must not report as
+/// trouble.
 const ORDINARY: &str = "not-checked up-to-date rules-changed checking staging reboot-too-soon ready strategy-off \
                         window-closed window-too-short frozen spread queued probing leaving preflight draining \
                         recording applying deciding rebooting restoring verifying not-healthy still-starting \
                         canary-waits confirming returning releasing undoing";
 
-/// What `doctor` makes of the machine whose agent says `explanation`.
+/// Returns the findings of `doctor` for an otherwise healthy machine whose agent reports
+/// `explanation`.
 fn doctor(explanation: Explanation, at: Now) -> Vec<Finding> {
     let all = std::iter::once(explanation.verdict).chain(explanation.also);
     let explained = all.map(|verdict| Waits::at(verdict, at.wall)).collect();
@@ -391,7 +394,8 @@ fn doctor(explanation: Explanation, at: Now) -> Vec<Finding> {
 
 #[test]
 fn doctor_and_explain_agree_on_what_keeps_a_machine_from_being_updated() {
-    // Whatever may end an attempt, beside the cases.
+    // In addition to the listed cases, try every verdict with a concern level as the reason for a
+    // hold-off.
     let ends = Word::ALL.iter().filter(|word| word.concern() != Concern::None).map(|word| {
         let mut state = staged(open());
         let why = Verdict::new(*word, "it is so").since(wall(NIGHT));
@@ -399,7 +403,8 @@ fn doctor_and_explain_agree_on_what_keeps_a_machine_from_being_updated() {
         case(word.code(), "it is so", state)
     });
     for case in cases().into_iter().chain(ends) {
-        // Who has halted is told by the lock itself, and decides how bad it is.
+        // `doctor` reads halts from the lock itself, because their severity depends on who halted
+        // the group.
         if case.code == "halted" {
             continue;
         }
@@ -429,7 +434,7 @@ fn what_was_in_the_way_is_remembered_outside_the_window_until_an_attempt_succeed
     assert_eq!(also.code, "probe-unknown");
     assert!(also.text.contains("the last attempt was given up: Prometheus"), "{also:?}");
     assert!(in_trouble(&doctor(explanation, noon)));
-    // Nothing is wanted any more.
+    // Without pending work, the blocker is forgotten.
     state.staged = None;
     let after = step(&state, &policy, noon, Event::Tick).state;
     assert_eq!(after.hold_off, None);

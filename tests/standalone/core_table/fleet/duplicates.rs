@@ -1,4 +1,5 @@
-//! Machines that write the same record.
+//! Tests the detection of machines that share a machine id, and therefore write the same node
+//! record.
 
 use lockkeeper_core::{
     doctor,
@@ -10,7 +11,8 @@ use lockkeeper_core::{
 };
 use support::builders::{NOON, wall};
 
-/// The stored record after these writes, each `NAME/INSTALLATION/BOOT/NUMBER OF ITS LAST CHECK`.
+/// Returns the stored node record after `writes`, a space-separated list of
+/// `NAME/INSTALLATION/BOOT/NUMBER OF ITS LAST CHECK`.
 fn stored_after(writes: &str) -> NodeRecord {
     let write = |previous: Option<NodeRecord>, write: &str| {
         let parts: Vec<&str> = write.split('/').collect();

@@ -1,4 +1,4 @@
-//! The forecast follows the lock's rules.
+//! Tests that the forecast of outages follows the rules of the lock.
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
@@ -29,7 +29,8 @@ fn three() -> Fleet {
     fleet
 }
 
-/// Each start in minutes from now, after `edit`; `?` where there is none.
+/// Applies `edit` to a fleet of three machines and returns the forecast: each machine's name,
+/// followed by the minutes until its outage starts, or by `?` if that is unknown.
 fn starts(edit: impl FnOnce(&mut Fleet)) -> String {
     let mut fleet = three();
     edit(&mut fleet);

@@ -1,4 +1,4 @@
-//! Fleets for the tests.
+//! Builders for the fleets that the tests use.
 
 use lockkeeper_core::{
     fleet::{
@@ -9,7 +9,8 @@ use lockkeeper_core::{
 };
 use support::builders::{NOON, wall};
 
-/// Adds or replaces a machine of the group `web` that is up to date and takes seven minutes.
+/// Adds or replaces a machine in the group `web`. Unless `edit` changes that, the machine is up to
+/// date and its cycle takes seven minutes.
 pub fn add(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut Report)) {
     let mut report = Report {
         verdict: "up-to-date".into(),

@@ -1,4 +1,5 @@
-//! Which messages are sent, and that names in them stay text.
+//! Tests which notifications are sent, and that untrusted names in them cannot inject headers or
+//! markup.
 
 use jiff::{civil::time, tz::TimeZone};
 use lockkeeper_config::notify::WebhookFormat;
@@ -27,7 +28,9 @@ use super::made::{add, halt, holder, web};
 const URGENT: Wishes = Wishes { unchecked_after: Some(DAY), digest: None };
 const NONE: [&str; 0] = [];
 
-/// The subjects that a newly started sender delivers so many hours after noon. Its webhook never works.
+/// Returns the subjects of the mails that are delivered `hours` after noon. The outbox is
+/// serialized and reloaded first, as in a restart of the sender. Webhook notifications are never
+/// delivered.
 fn sent(outbox: &mut Outbox, fleet: &Fleet, wishes: Wishes, hours: i64) -> Vec<String> {
     *outbox = serde_json::from_str(&serde_json::to_string(outbox).unwrap()).unwrap();
     outbox.fill(
@@ -104,7 +107,7 @@ fn a_digest_comes_at_its_time_if_there_is_something_to_say() {
         });
     }
     let news = "3 machines: 1 rolled back, 2 updated";
-    // NOON is on a Wednesday.
+    // `NOON` is on a Wednesday.
     for (weekly, always, hours, expected) in [
         (false, false, 50, vec![(20, news)]),
         (false, true, 50, vec![(20, news), (44, "3 machines: nothing to report")]),

@@ -1,4 +1,4 @@
-//! Records, forecasts and messages.
+//! Tests the fleet overview: node records, duplicate machine ids, forecasts and notifications.
 
 mod duplicates;
 mod forecast;

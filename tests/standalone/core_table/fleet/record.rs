@@ -1,4 +1,5 @@
-//! What a machine publishes, and what needs a person.
+//! Tests the node record that a machine publishes, and which conditions need an administrator's
+//! attention.
 
 use lockkeeper_core::{
     cycle::{
@@ -54,7 +55,7 @@ fn a_record_stays_the_same_while_its_machine_waits_and_then_says_how_long_it_too
     ] {
         assert!(text.contains(&format!("\nlockkeeper_{line}\n")), "{line}: {text}");
     }
-    assert!(!first.report.unwrap().wanted.unwrap().blocked, "a window is no obstacle");
+    assert!(!first.report.unwrap().wanted.unwrap().blocked, "a closed window must not count as a blocker");
 
     let job = job(state.staged.as_ref().map(|staged| staged.plan.id.clone()));
     record(&running(state, Phase::Draining { job }), timeline, 4000);
