@@ -1,4 +1,4 @@
-//! A check for updates, as the executor makes it.
+//! Runs the executor's update check with test settings, for the apt and dnf tests.
 
 use lockkeeper_api::executor::CheckReport;
 use lockkeeper_config::settings::{Packages, Settings};
@@ -7,12 +7,12 @@ use lockkeeper_executor::{Rules, packages};
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::PackageError;
 
-/// By rules that leave nothing out.
+/// Checks for updates with the default settings, but accepts packages from all origins.
 pub async fn check(layout: &Layout) -> Result<CheckReport, PackageError> {
     check_by(layout, |_| {}).await
 }
 
-/// By rules that leave nothing out but what they are changed to.
+/// Like [`check`], but lets `change` adjust the package settings first.
 pub async fn check_by(
     layout: &Layout,
     change: impl FnOnce(&mut Packages),

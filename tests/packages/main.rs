@@ -5,5 +5,5 @@ mod apt;
 mod dnf;
 mod stale;
 
-// Helpers that several of them share.
+// Helpers shared by the apt and dnf tests.
 mod checking;

@@ -1,7 +1,7 @@
-//! Finding processes that use deleted or replaced files: real programs and libraries, replaced the way
-//! dpkg does it, by renaming the new file over the old one.
+//! Tests the scan for processes that use deleted or replaced files. Real programs and libraries are
+//! replaced as dpkg does it, by renaming the new file over the old one.
 #![allow(clippy::disallowed_methods)] // tests start the programs they test
-#![allow(clippy::unwrap_used)] // also outside of test functions
+#![allow(clippy::unwrap_used)] // helper functions also fail by panicking
 
 use std::{
     fs,
@@ -15,16 +15,17 @@ use lockkeeper_stale::scan;
 use tempfile::TempDir;
 
 const LIBRARY: &str = "int answer(void) { return 42; }\n";
-/// Says that it runs, and waits until it is killed.
+/// C source of a daemon that prints a line once it has started, then sleeps until it is killed.
 const DAEMON: &str = "#include <stdio.h>\n#include <unistd.h>\nint answer(void);\n\
     int main(void) { printf(\"%d\\n\", answer()); fflush(stdout); for (;;) pause(); }\n";
 
-/// Programs of a test's own, where the scan does not expect temporary files.
+/// A directory with a compiled daemon and its library. It is in `/var/lib`, where the scan does not
+/// treat files as temporary.
 struct Lab {
     dir: TempDir,
 }
 
-/// A program that runs; it ends with the test.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -54,7 +55,7 @@ impl Lab {
         assert!(status.unwrap().success(), "cc {arguments:?}");
     }
 
-    /// As dpkg unpacks a file.
+    /// Replaces a file as dpkg does: writes `NAME.dpkg-new` and renames it over the original.
     fn replace(&self, name: &str) {
         let new = self.path(&format!("{name}.dpkg-new"));
         fs::copy(self.path(name), &new).unwrap();
@@ -62,7 +63,7 @@ impl Lab {
     }
 }
 
-/// Starts a program, and waits until it says that it runs.
+/// Starts the test daemon and waits for its startup line.
 fn start(command: &mut Command) -> Running {
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
@@ -71,7 +72,8 @@ fn start(command: &mut Command) -> Running {
     Running(child)
 }
 
-/// What a scan finds of these, with the file it names. On the machine there may be more.
+/// Returns the PID and the stale file of each process in `running` that a scan reports. Other stale
+/// processes on the host are ignored.
 fn found(running: &[&Running]) -> Vec<(u32, PathBuf)> {
     let scan = scan(Path::new("/proc")).unwrap();
     assert!(scan.seen > 1, "{scan:?}");

@@ -1,4 +1,5 @@
-//! What an admin may have configured for apt, which does not change what is promised here.
+//! Tests that options in the administrator's apt configuration cannot weaken lockkeeper's
+//! guarantees.
 
 use lockkeeper_api::executor::{ApplyReport, UndoReport};
 

@@ -1,4 +1,5 @@
-//! Transactions: exactly the staged set, whatever else has happened meanwhile.
+//! Tests that an apt transaction installs exactly the staged packages, whatever has changed since
+//! staging.
 
 use std::{fs, time::Duration};
 
@@ -48,7 +49,7 @@ async fn a_staged_set_is_applied_without_archive_and_lists_after_the_archive_mov
     assert!(
         verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap().is_empty()
     );
-    // It has ended: asked again, it answers the same and does nothing.
+    // Repeating a finished transaction returns the stored result and does nothing.
     let again = transact(&system.layout, &plan.id, Way::There, Duration::ZERO).await.unwrap();
     assert_eq!(again, Outcome::Complete);
 }
@@ -97,7 +98,7 @@ async fn apt_itself_refuses_an_archive_that_is_tampered_with_at_the_last_moment(
     let before = (system.versions(), system.read("var/lib/dpkg/status"));
     let patience = Duration::from_secs(1);
     let ready = transaction::prepare(&system.layout, &plan.id, patience).await.unwrap().unwrap();
-    // The same size, and verified already.
+    // Corrupt the .deb after `prepare` has verified it, without changing its size.
     let deb = repository::deb_path(&system.layout.plan(&plan.id), &plan.packages[0]);
     let mut bytes = fs::read(&deb).unwrap();
     let middle = bytes.len() / 2;
@@ -136,7 +137,7 @@ async fn a_failing_postinst_fails_the_plan_and_the_rest_of_the_set_is_finished()
     let reason = failed(apply(&system, &plan.id).await);
     let expected = "bad 1.1 is half-configured; needs-bad 1.1 is unpacked";
     assert!(reason.starts_with(expected), "{reason}");
-    // In dpkg's words, which changed with 1.23.
+    // Match only fragments of dpkg's message, whose wording changed in dpkg 1.23.
     assert!(reason.contains("processing package bad (--configure): "), "{reason}");
     assert!(reason.contains("exit status 3"), "{reason}");
     assert_eq!(system.version("good"), "ii 1.1");
@@ -227,12 +228,13 @@ async fn what_an_admin_has_installed_of_the_plan_meanwhile_is_not_in_the_way() {
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 }
 
-/// How often one transaction is made: neither apt's order nor whose turn it is may matter.
+/// How often the transaction is repeated. The result must depend neither on apt's ordering nor on
+/// which package fails.
 const RUNS: usize = 20;
-/// So many packages it has.
+/// Number of packages in the repeated transaction.
 const SET: usize = 14;
 
-/// Which package of the set another needs.
+/// Returns the index of the test package that `package` depends on, if any.
 fn needs(package: usize) -> Option<usize> {
     match package {
         9 => Some(5),
@@ -242,7 +244,8 @@ fn needs(package: usize) -> Option<usize> {
     }
 }
 
-/// The set, whose packages fail when `/bad` has their name.
+/// Returns the test packages at `version`. The postinst of version 1.1 fails if `/bad` contains the
+/// package's name.
 fn set(version: &str) -> Vec<Package> {
     let package = |i| {
         let name = format!("p{i:02}");
@@ -316,7 +319,7 @@ async fn a_set_that_is_found_again_from_other_versions_is_not_applied_before_the
     assert_eq!(system.versions(), before);
 
     let UndoReport::Impossible { reason } = undo(&system, &again.id).await else {
-        panic!("undone");
+        panic!("the rollback should be impossible");
     };
     assert_eq!(reason, "what was secured is not what the plan has replaced");
     assert_eq!(system.versions(), before);
@@ -347,12 +350,12 @@ async fn how_far_an_installation_has_come_can_be_seen_while_it_goes_on() {
     archive.publish(&names.map(|name| Package::new(name, "2").script("postinst", waits)));
     let plan = staged(&system).await;
     let seen = || progress::of(&system.layout, &plan.id);
-    assert_eq!(seen(), None, "staged, and nothing begun");
+    assert_eq!(seen(), None, "no progress before the installation starts");
     let watch = async {
         until("a script runs", || system.root().join("waiting").exists()).await;
-        // apt may not have written yet whose it is.
+        // apt may not have reported yet which package the script belongs to.
         let tells = |seen: &Progress| names.iter().any(|name| seen.step.contains(name));
-        until("its package is named", || seen().as_ref().is_some_and(tells)).await;
+        until("the progress names a package", || seen().as_ref().is_some_and(tells)).await;
         let seen = seen();
         system.write("go", "");
         seen
@@ -362,7 +365,7 @@ async fn how_far_an_installation_has_come_can_be_seen_while_it_goes_on() {
     let halfway = halfway.expect("progress");
     assert_eq!(halfway.doing, "installing");
     assert!((40..100).contains(&halfway.percent), "{halfway:?}");
-    assert_eq!(seen(), None, "it has ended");
+    assert_eq!(seen(), None, "no progress after the installation has finished");
 }
 
 #[tokio::test]
@@ -379,15 +382,15 @@ async fn what_was_not_chosen_by_the_rules_in_force_is_not_begun_and_what_was_beg
     let why = against("others").unwrap();
     assert!(why.contains("was not chosen by the rules in force"), "{why}");
     fs::remove_file(layout.plan(&plan.id).join("chosen.json")).unwrap();
-    assert!(against("of the test").is_some(), "nobody knows");
+    assert!(against("of the test").is_some(), "the plan's selection rules are unknown");
     plans::count_attempts(layout, &plan.id, Way::There, 1).unwrap();
-    assert_eq!(against("others"), None, "it is under way");
-    assert_eq!(by(None), None, "it is under way");
+    assert_eq!(against("others"), None, "a plan in progress may finish");
+    assert_eq!(by(None), None, "a plan in progress may finish");
     let refused = Outcome::Refused { reason: "apt is busy".to_owned() };
     plans::set_result(layout, &plan.id, Way::There, &refused).unwrap();
-    assert!(against("others").is_some(), "it would be tried afresh");
+    assert!(against("others").is_some(), "a refused plan would start from scratch");
     plans::set_result(layout, &plan.id, Way::There, &Outcome::Complete).unwrap();
-    assert_eq!(against("others"), None, "it has ended");
+    assert_eq!(against("others"), None, "a finished plan is not blocked");
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! A signed Debian archive in a temporary directory, made with the real tools.
+//! Test fixtures: .deb packages and a signed Debian archive in a temporary directory, built with
+//! the real tools.
 
 use std::{
     fs,
@@ -9,14 +10,14 @@ use std::{
 
 use tempfile::TempDir;
 
-/// Runs a program to its end and returns what it printed; the test fails when it fails.
+/// Runs a command and returns its stdout. Fails the test if the command fails.
 pub fn run(command: &mut Command) -> String {
     let out = command.output().unwrap();
     assert!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
     String::from_utf8(out.stdout).unwrap()
 }
 
-/// A temporary directory that apt's sandbox user may enter; in memory where that is possible: dpkg
+/// Creates a temporary directory that apt's sandbox user can enter. Prefers tmpfs, because dpkg
 /// syncs every file.
 pub fn open_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
@@ -28,7 +29,8 @@ fn field(name: &str, value: &str) -> String {
     format!("{name}: {value}\n")
 }
 
-/// A package to be built. Without more it is architecture-independent and holds one file.
+/// Builder for a test .deb. By default the package is architecture-independent and contains one
+/// file.
 #[derive(Clone, Debug)]
 pub struct Package {
     name: String,
@@ -63,19 +65,20 @@ impl Package {
         self
     }
 
-    /// Another field of its control data.
+    /// Adds a field to the package's control file.
     pub fn field(mut self, name: &str, value: &str) -> Self {
         self.control += &field(name, value);
         self
     }
 
-    /// `preinst`, `postinst`, …; the body of a shell script (the test system has no other program).
+    /// Adds a maintainer script such as `preinst` or `postinst`. `body` is shell code; by default
+    /// the test system has no program other than `sh`.
     pub fn script(mut self, name: &str, body: &str) -> Self {
         self.scripts.push((name.to_owned(), format!("#!/bin/sh\nset -e\n{body}\n")));
         self
     }
 
-    /// Another file of its control archive, such as `triggers`.
+    /// Adds a file such as `triggers` to the package's control archive.
     pub fn control_file(self, name: &str, content: &str) -> Self {
         self.file(&format!("DEBIAN/{name}"), content.as_bytes())
     }
@@ -91,7 +94,7 @@ impl Package {
         package
     }
 
-    /// Builds it into a folder.
+    /// Builds the .deb in `dir` and returns its path.
     pub fn build(&self, folder: &Path) -> PathBuf {
         let tree = open_dir();
         let at = |path: &str| {
@@ -128,21 +131,21 @@ impl Package {
     }
 }
 
-/// The archive: a flat repository with a key of its own.
+/// A flat apt repository with its own signing key.
 pub struct Archive {
     dir: TempDir,
     keys: TempDir,
-    /// What its Release file says of it.
+    /// Fields of the Release file, such as `Origin` and `Suite`.
     says: Vec<(String, String)>,
 }
 
 impl Archive {
-    /// An archive with these packages, published.
+    /// Creates an archive and publishes `packages` in it.
     pub fn with(packages: &[Package]) -> Self {
         Self::that_says(&[("Origin", "Lab"), ("Label", "Lab"), ("Suite", "stable")], packages)
     }
 
-    /// An archive whose Release file says this of it.
+    /// Creates an archive with the given fields in its Release file.
     pub fn that_says(says: &[(&str, &str)], packages: &[Package]) -> Self {
         let says = says.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         let (dir, keys) = (open_dir(), tempfile::tempdir().unwrap());
@@ -154,7 +157,7 @@ impl Archive {
         archive
     }
 
-    /// Adds packages and publishes.
+    /// Adds packages to the archive, then rebuilds and signs the index.
     pub fn publish(&self, packages: &[Package]) {
         for package in packages {
             package.build(self.dir.path());
@@ -162,7 +165,8 @@ impl Archive {
         self.index(&[]);
     }
 
-    /// Takes every version of a package away; it stays in the index until the next publication.
+    /// Deletes the files of all versions of a package. The index still lists them until it is
+    /// rebuilt.
     pub fn withdraw(&self, name: &str) {
         let start = format!("{name}_");
         for entry in fs::read_dir(self.dir.path()).unwrap() {
@@ -173,7 +177,7 @@ impl Archive {
         }
     }
 
-    /// Publishes what is there, with more fields in the release file.
+    /// Rebuilds and signs the index, adding `fields` to the Release file.
     pub fn index(&self, fields: &[(&str, &str)]) {
         let ftparchive = |command: &str| {
             let mut run_it = Command::new("apt-ftparchive");
@@ -193,14 +197,14 @@ impl Archive {
         run(self.gpg().args(["--yes", "--clearsign", "-o"]).arg(signed).arg(release));
     }
 
-    /// Changes the signed index without signing it again.
+    /// Edits `InRelease` without signing it again.
     pub fn forge(&self) {
         let path = self.dir.path().join("InRelease");
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("Label: Lab", "Label: Bad")).unwrap();
     }
 
-    /// Its line for sources.list.
+    /// Returns the archive's line for `sources.list`.
     pub fn source(&self) -> String {
         format!("deb file:{} ./\n", self.dir.path().display())
     }
@@ -209,7 +213,6 @@ impl Archive {
         self.dir.path()
     }
 
-    /// Its public key.
     pub fn key(&self) -> Vec<u8> {
         let out = self.gpg().arg("--export").output().unwrap();
         assert!(out.status.success() && !out.stdout.is_empty());
@@ -225,7 +228,7 @@ impl Archive {
 
 impl Drop for Archive {
     fn drop(&mut self) {
-        // gpg has started an agent for this home.
+        // gpg has started a gpg-agent for this home directory.
         let kill = ["--kill", "gpg-agent"];
         let _ = Command::new("gpgconf").arg("--homedir").arg(self.keys.path()).args(kill).status();
     }

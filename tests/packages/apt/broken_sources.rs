@@ -1,4 +1,4 @@
-//! One source is broken, and another one works.
+//! Tests update checks in which one apt source is broken while another still works.
 
 use std::fs;
 
@@ -17,7 +17,8 @@ use super::{
 const VENDOR: &str = "etc/apt/sources.list.d/vendor.list";
 const EXPIRED: [(&str, &str); 1] = [("Valid-Until", "Wed, 01 Jan 2020 00:00:00 UTC")];
 
-/// `base` and `own` are installed at 1.0, and each has 1.1 in its archive.
+/// A system with a distribution source and a vendor source. Their packages, `base` and `own`, are
+/// installed at 1.0 and available at 1.1.
 struct Lab {
     system: System,
     distribution: Archive,
@@ -48,7 +49,7 @@ impl Lab {
         assert_eq!(planned(&report), ["base 1.0 1.1", "own 1.0 1.1"]);
     }
 
-    /// Asserts that only the vendor's source is reported, and returns the sentence.
+    /// Asserts that only the vendor's source is reported as broken, and returns the warning's text.
     fn note<'a>(&self, report: &'a CheckReport) -> &'a str {
         let [note] = &report.notes[..] else { panic!("{report:?}") };
         let file = self.system.root().join(VENDOR).display().to_string();
@@ -61,7 +62,8 @@ fn planned(report: &CheckReport) -> Vec<String> {
     report.plan.as_ref().map(changes).unwrap_or_default()
 }
 
-/// How a source that worked breaks, and words of which apt's reason has one.
+/// A function that breaks a working source, and strings of which apt's error must contain at least
+/// one.
 type Fault = (fn(&Lab), &'static [&'static str]);
 
 const FAULTS: [Fault; 6] = [
@@ -87,7 +89,8 @@ const FAULTS: [Fault; 6] = [
 async fn a_source_that_breaks_is_named_and_its_old_list_is_not_used() {
     let lab = Lab::new();
     let server = Server::of(lab.vendor.path()).await;
-    // apt resumes a refused Release file, and this server does not know `If-Range`.
+    // apt resumes the download of a rejected Release file, and the test server does not support
+    // `If-Range`.
     lab.system.write("etc/apt/apt.conf.d/ranges", "Acquire::http::AllowRanges \"false\";\n");
     let address = server.url.as_str().replace("://", "://user:secret@");
     for (break_it, reasons) in FAULTS {

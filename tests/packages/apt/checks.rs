@@ -1,4 +1,4 @@
-//! Checks: the exact set, and sources that are not to be trusted.
+//! Tests that an update check with apt returns exact packages and rejects untrusted sources.
 
 use std::{fs, process::Command};
 
@@ -33,9 +33,9 @@ async fn a_check_gives_the_exact_set_with_digests_and_leaves_the_systems_lists_a
     assert_eq!(files(&system.root().join("var/lib/apt/lists")), before);
     assert_eq!(plans::load(&system.layout, &plan.id).unwrap(), plan);
     let layout = &system.layout;
-    assert!(!layout.cache().exists(), "what a check has read is gone with it");
+    assert!(!layout.cache().exists(), "the cache must be removed after a check");
     stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
-    assert!(!layout.cache().exists(), "what a staging has read is gone with it");
+    assert!(!layout.cache().exists(), "the cache must be removed after staging");
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn a_held_package_is_not_in_the_plan_and_stays_held() {
 async fn sources_error(system: &System) -> String {
     let error = check(&system.layout).await.unwrap_err();
     assert_eq!(error.kind(), "sources", "{error:?}");
-    assert!(!system.layout.plans().exists(), "a plan was made of lists that cannot be trusted");
+    assert!(!system.layout.plans().exists(), "a plan was made from untrusted package lists");
     error.to_string()
 }
 
@@ -69,7 +69,7 @@ async fn a_bad_signature_is_an_error_that_names_the_source() {
     archive.forge();
     let error = sources_error(&system).await;
     assert!(error.contains(&archive.path().display().to_string()), "{error}");
-    // apt 2, apt 3
+    // apt 2 reports "BADSIG", and apt 3 reports "manipulated".
     assert!(error.contains("BADSIG") || error.contains("manipulated"), "{error}");
 }
 

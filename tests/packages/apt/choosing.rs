@@ -1,4 +1,4 @@
-//! Which packages are taken, and why the others are not.
+//! Tests which updates a check selects, and the reasons it gives for keeping the others back.
 
 use lockkeeper_api::executor::CheckReport;
 use lockkeeper_config::settings::{NewDependencies, Packages, Phased};
@@ -15,7 +15,7 @@ use super::{
     system::System,
 };
 
-/// `name installed version code` of what is kept back.
+/// Formats each kept-back package as `name installed-version available-version reason-code`.
 fn kept(report: &CheckReport) -> Vec<String> {
     let line = |kept: &KeptBack| {
         let installed = kept.installed.as_deref().unwrap_or_default();
@@ -28,7 +28,8 @@ fn planned(report: &CheckReport) -> Vec<String> {
     report.plan.as_ref().map(changes).unwrap_or_default()
 }
 
-/// `name old new` of what apt would take by itself: its solvers differ in what they find.
+/// Returns the updates that plain `apt-get upgrade` would install, as `name old new`. Tests compare
+/// against this because apt's solvers give different results.
 fn by_hand(system: &System) -> Vec<String> {
     system.apt(&["update"]);
     let text = run(system.program("apt-get").args(["-s", "upgrade", "--with-new-pkgs"]));
@@ -44,7 +45,8 @@ async fn found(system: &System, change: impl FnOnce(&mut Packages)) -> CheckRepo
     check_by(&system.layout, change).await.unwrap()
 }
 
-/// A Debian with its release, a security and a foreign archive, each with something newer.
+/// A Debian system with a release archive, a security archive and a third-party archive, each of
+/// which offers updates.
 struct Debian {
     system: System,
     archives: [Archive; 3],
@@ -91,7 +93,7 @@ async fn packages_come_from_the_archives_that_are_wanted_and_no_others() {
     );
 
     let report = debian.with(Origins::Security).await;
-    assert_eq!(planned(&report), ["lib 1.0 1.1"], "though the release has a newer one");
+    assert_eq!(planned(&report), ["lib 1.0 1.1"], "the security version wins over the release archive's newer one");
     assert_eq!(kept(&report), ["base 1.0 1.1 origin", "own 1.0 2.0 origin"]);
 
     let report = debian.with(Origins::All).await;
@@ -137,7 +139,7 @@ async fn an_older_version_is_never_taken_even_when_a_pin_demands_it() {
     let report = debian.with(Origins::All).await;
     assert_eq!(planned(&report), ["base 1.0 1.1", "own 1.0 2.0"]);
     assert_eq!(kept(&report), ["lib 9.0 1.1 downgrade"]);
-    // Nor is a newer one, which the pin is there to keep away.
+    // A newer version is not installed either, because the pin is meant to keep it out.
     debian.archives[2].publish(&[Package::new("lib", "10.0")]);
     let report = debian.with(Origins::All).await;
     assert_eq!(planned(&report), ["base 1.0 1.1", "own 1.0 2.0"]);
@@ -153,13 +155,14 @@ async fn a_pin_that_lets_an_older_update_in_is_not_in_its_way() {
     let pin = "Package: alpha\nPin: version 3\nPin-Priority: -1\n";
     system.write("etc/apt/preferences.d/alpha.pref", pin);
     let report = found(&system, |packages| packages.deny = vec!["beta".to_owned()]).await;
-    assert_eq!(planned(&report), ["alpha 1 2"], "the pin counts beside our own");
+    assert_eq!(planned(&report), ["alpha 1 2"], "the admin's pin applies alongside lockkeeper's own pins");
     assert_eq!(kept(&report), ["beta 1 2 denied"]);
     system.write("etc/apt/preferences.d/alpha.pref", &pin.replace("version 3", "release o=Lab"));
     let report = found(&system, |_| {}).await;
     assert_eq!(planned(&report), ["beta 1 2"]);
     assert_eq!(kept(&report), ["alpha 1 3 pinned"]);
-    // What is said of a whole archive makes its versions no updates.
+    // If a pin excludes a whole archive, its versions are not updates, so they are not listed as
+    // kept back.
     let config = system.read("etc/apt.conf").replace("APT::Default-Release \"stable\";", "");
     system.write("etc/apt.conf", &config);
     let pin = "Package: *\nPin: release o=Lab\nPin-Priority: -1\n";
@@ -168,7 +171,8 @@ async fn a_pin_that_lets_an_older_update_in_is_not_in_its_way() {
     assert_eq!((planned(&report), kept(&report)), (Vec::new(), Vec::new()));
 }
 
-/// `app` 2 needs `new` and `lib` 2, `old` conflicts with `tool` 2.
+/// Returns a system with interdependent updates: `app` 2 needs `new` and `lib` 2, `tool` 2
+/// conflicts with `old`, and `solo` 2 needs a package that does not exist.
 fn entangled() -> (Archive, System) {
     let first = ["app", "lib", "old", "tool", "solo"].map(|name| Package::new(name, "1"));
     let archive = Archive::with(&first);
@@ -194,7 +198,7 @@ async fn what_apt_cannot_take_is_kept_back_with_its_reason() {
     let tool = &report.kept_back[3].why.text;
     assert_eq!(tool, "it would have old removed");
     let text = |place: usize| report.kept_back[place].why.text.as_str();
-    // apt names the first thing that it misses.
+    // apt reports only the first unmet dependency.
     assert!(text(0).starts_with("Depends: lib (>= 2) but 1 "), "{}", text(0));
     assert!(
         text(0).ends_with("; of lib, it is on hold (apt-mark unhold lifts that)"),
@@ -262,7 +266,8 @@ async fn new_dependencies_can_be_refused() {
 async fn a_phased_update_waits_for_this_machines_turn_unless_phases_are_ignored() {
     let archive = Archive::with(&[Package::new("alpha", "1")]);
     let system = System::with(&archive, &["alpha"]);
-    // As in every mount namespace, where apt would take every phase.
+    // Make apt detect a chroot, as it does in any mount namespace. In a chroot, apt would install
+    // all phased updates.
     let chroot = "Dir::Bin::ischroot \"/bin/true\";\n";
     system.write("etc/apt.conf", &(system.read("etc/apt.conf") + chroot));
     system.write("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
@@ -332,7 +337,7 @@ async fn what_was_chosen_by_rules_is_applied_exactly() {
     apply(&debian.system, &id).await;
     let version = |name: &str| debian.system.version(name);
     assert_eq!([version("base"), version("lib"), version("own")], ["ii 1.0", "ii 1.1", "ii 1.0"]);
-    // The rules leave no trace in the system.
+    // The selection rules leave nothing behind that affects the next check.
     let plan = staged(&debian.system).await;
     assert_eq!(changes(&plan), ["base 1.0 1.1", "lib 1.1 9.0", "own 1.0 2.0"]);
 }
@@ -368,7 +373,7 @@ async fn a_follower_takes_only_what_the_canary_has_verified() {
     soaking.look([&verified], jiff::Timestamp::UNIX_EPOCH);
     let ripe = soaking.ripe(std::time::Duration::ZERO, jiff::Timestamp::UNIX_EPOCH);
     let report = check::check(layout, &rules, Some(ripe), None).await.unwrap();
-    assert_eq!(planned(&report), ["lib 1.0 1.2"], "not the newest, but the one that was tried");
+    assert_eq!(planned(&report), ["lib 1.0 1.2"], "the verified version is planned, not the newest");
     assert_eq!(kept(&report), ["base 1.0 1.1 canary", "own 1.0 2.0 canary"]);
 }
 
@@ -393,7 +398,7 @@ async fn a_package_of_two_architectures_is_told_by_its_architecture() {
     let report = found(&system, |packages| packages.deny = vec!["libfoo".to_owned()]).await;
     assert_eq!(planned(&report), Vec::<String>::new());
     assert_eq!(kept(&report), ["libfoo:amd64 denied", "libfoo:i386 denied"]);
-    // Both must be at one version, so neither changes.
+    // Both architectures must have the same version, so pinning one keeps both back.
     let pin = "Package: libfoo:i386\nPin: version 2\nPin-Priority: -1\n";
     system.write("etc/apt/preferences", pin);
     let report = found(&system, |_| {}).await;

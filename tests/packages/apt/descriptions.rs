@@ -1,4 +1,4 @@
-//! What is told of a staged plan.
+//! Tests the package details and changelogs that the executor reports for a staged plan.
 
 use std::{fs, process::Command};
 
@@ -70,11 +70,11 @@ async fn a_plan_that_is_not_known_is_not_described() {
     assert!(matches!(found, Err(AptError::NoPlan(_))));
 }
 
-/// A changelog as a package carries it.
+/// Builds a gzipped Debian changelog from `(version, urgency, summary)` entries.
 fn changelog(entries: &[(&str, &str, &str)]) -> Vec<u8> {
-    let entry = |(version, urgency, what): &(&str, &str, &str)| {
+    let entry = |(version, urgency, summary): &(&str, &str, &str)| {
         format!(
-            "alpha ({version}) stable; urgency={urgency}\n\n  * {what}\n\n \
+            "alpha ({version}) stable; urgency={urgency}\n\n  * {summary}\n\n \
              -- Lab <lab@example.com>  Mon, 23 Nov 2026 12:00:00 +0000\n"
         )
     };
@@ -100,15 +100,15 @@ async fn a_changelog_is_read_from_the_staged_package_down_to_what_is_installed()
         Package::new("beta", "1.1"),
     ]);
     let staged = staged(&system).await;
-    // The archive is gone by now.
+    // Remove the source: reading changelogs must not need the archive.
     system.write("etc/apt/sources.list", "");
     let all = changelogs(&system.layout, &staged.id, "").await.unwrap();
     assert_eq!(all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>(), ["alpha", "beta"]);
     let text = all[0].text.as_deref().unwrap();
     assert!(text.contains("Newest") && text.contains("a hole"), "{text}");
-    assert!(!text.contains("First"), "that is what is installed: {text}");
+    assert!(!text.contains("First"), "the installed version's entry must be omitted: {text}");
     assert_eq!(all[0].urgency.as_deref(), Some("high"));
-    assert_eq!((&all[1].text, &all[1].urgency), (&None, &None), "none is no failure");
+    assert_eq!((&all[1].text, &all[1].urgency), (&None, &None), "a missing changelog is not an error");
     assert_eq!(changelogs(&system.layout, &staged.id, "beta").await.unwrap().len(), 1);
     assert!(changelogs(&system.layout, &staged.id, "gamma").await.unwrap().is_empty());
 }

@@ -1,7 +1,8 @@
-//! A file system on a loop device, with the root of a small system in it: btrfs, in a subvolume, or ext4.
+//! Test fixture: a btrfs or ext4 file system on a loop device, which holds the root of a test
+//! system.
 //!
-//! The name of its directory carries the id of the process that made it. It goes when the value goes,
-//! and what a killed process left goes when the next one begins.
+//! The mount directory's name contains the PID of the test process. `Disk` unmounts on drop, and
+//! the next run cleans up the mounts that a killed process left behind.
 
 use std::{
     fs,
@@ -22,8 +23,8 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A directory with `root`, mounted from `@`, and `state`, from a subvolume of its own, as the
-    /// agent's is in the system.
+    /// Creates a btrfs disk, and a directory in which subvolume `@` is mounted at `root`. `state`
+    /// is a separate subvolume, as is the agent's state directory inside the root.
     pub fn new(megabytes: u64) -> (Self, TempDir) {
         let (disk, dir) = Self::made(megabytes, "mkfs.btrfs", &["-q", "-m", "single"]);
         let top = disk.top();
@@ -37,7 +38,8 @@ impl Disk {
         (disk, dir)
     }
 
-    /// The same with `root` on ext4, and nothing else mounted.
+    /// Creates an ext4 disk, and a directory in which it is mounted at `root`. Nothing else is
+    /// mounted.
     pub fn plain(megabytes: u64) -> (Self, TempDir) {
         let (disk, dir) = Self::made(megabytes, "mkfs.ext4", &["-q", "-F"]);
         disk.mount_image(&disk.root);
@@ -45,7 +47,7 @@ impl Disk {
         (disk, dir)
     }
 
-    /// Mounted nowhere.
+    /// Creates and formats a disk image without mounting it.
     fn made(megabytes: u64, program: &str, arguments: &[&str]) -> (Self, TempDir) {
         clear_away();
         let image = tempfile::tempdir().unwrap();
@@ -67,12 +69,12 @@ impl Disk {
         run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(place));
     }
 
-    /// The top level, as nobody but the test sees it.
+    /// Returns the mount point of the btrfs top-level subvolume, which is outside the test system's
+    /// root.
     pub fn top(&self) -> PathBuf {
         self.root.with_file_name("top")
     }
 
-    /// Mounts a subvolume somewhere.
     pub fn mount(&self, name: &str, place: &Path) {
         let device = run(Command::new("findmnt").args(["-n", "-o", "SOURCE"]).arg(self.top()));
         let device = device.trim().split('[').next().unwrap().to_owned();
@@ -80,7 +82,7 @@ impl Disk {
         run(Command::new("mount").args(["-o", &option, &device]).arg(place));
     }
 
-    /// The root is what has its name now.
+    /// Simulates a boot: mounts the subvolume that is now named `@` as the root.
     pub fn boots(&self) {
         if is_mounted(&self.root) {
             run(Command::new("umount").arg("-R").arg(&self.root));
@@ -99,7 +101,7 @@ impl Drop for Disk {
     }
 }
 
-/// What a root has from the first.
+/// Creates the directories that a new root needs before anything is installed or mounted in it.
 fn folders(root: &Path) {
     for folder in ["opt", "proc", "run", "var/lib/lockkeeper", "var/lib/apt"] {
         fs::create_dir_all(root.join(folder)).unwrap();
@@ -121,7 +123,7 @@ fn unmount_below(dir: &Path) {
     }
 }
 
-/// Of processes that are no more.
+/// Unmounts and deletes the disk directories of test processes that no longer exist.
 fn clear_away() {
     for entry in fs::read_dir(std::env::temp_dir()).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();

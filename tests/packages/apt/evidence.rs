@@ -1,4 +1,5 @@
-//! Evidence for a reboot, and what it is derived from.
+//! Tests how the executor detects that a reboot is needed, and the version ordering and paths that
+//! this relies on.
 
 use std::{cmp::Ordering, path::Path, process::Command};
 
@@ -37,7 +38,7 @@ async fn the_reboot_flag_and_a_newer_kernel_are_evidence_and_a_plain_update_is_n
         assert!(matches!(evidence, Evidence::Unknown { .. }), "{evidence:?}");
     }
 
-    // One that the boot loader will not start does not count.
+    // A newer kernel does not count if the boot loader will not start it.
     system.apt(&["install", &format!("linux-image-{older}")]);
     let menu = |release: &str| {
         format!(

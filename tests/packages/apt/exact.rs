@@ -1,6 +1,8 @@
-//! After a rollback the whole system is as it was, except for what somebody else has changed.
+//! Tests that a rollback restores the whole system, except for changes made by others after the
+//! update.
 //!
-//! The scenarios in `tests/cluster` show that with real packages. These tests have the rare cases.
+//! The scenarios in `tests/cluster` cover exact rollbacks with real packages. This module covers
+//! the rare cases.
 
 use std::{
     collections::BTreeMap,
@@ -33,10 +35,10 @@ use super::{
 };
 
 const PASSWD: &str = "root:x:0:0::/root:/bin/sh\n";
-/// `cap_net_raw=ep`
+/// The `security.capability` attribute value for `cap_net_raw=ep`.
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// Each path with its type, owner, mode, extended attributes and content.
+/// Maps each path to a description of its type, owner, mode, extended attributes and content.
 type State = BTreeMap<String, String>;
 
 fn state(system: &System) -> State {
@@ -84,7 +86,8 @@ fn assert_differences(system: &System, before: &State, expected: &[&str]) {
     assert_eq!(found.keys().copied().collect::<Vec<_>>(), expected, "{found:#?}");
 }
 
-/// A system with these packages, whose scripts can use the usual programs.
+/// Returns a system with `packages` installed, and with common tools available to maintainer
+/// scripts.
 fn system_with(packages: &[Package]) -> (Archive, System) {
     let archive = Archive::with(packages);
     let system = System::new(&archive);
@@ -110,7 +113,7 @@ fn system_with(packages: &[Package]) -> (Archive, System) {
     (archive, system)
 }
 
-/// Stages these packages from an archive that has no other version of them.
+/// Replaces all versions of `packages` in the archive, then checks and stages the update.
 async fn update_to(archive: &Archive, system: &System, packages: &[Package]) -> Plan {
     for package in packages {
         archive.withdraw(package.name());
@@ -127,7 +130,7 @@ fn notes(system: &System, plan: &Plan) -> String {
     plans::rollback_notes(&system.layout, &plan.id).join("\n")
 }
 
-/// The contents of all kept copies of a file in `/etc`.
+/// Returns the contents of all backup copies that the rollback kept of a file in `/etc`.
 fn kept(system: &System, plan: &Plan, path: &str) -> Vec<String> {
     let passes = fs::read_dir(system.layout.plan(&plan.id).join("replaced")).unwrap();
     passes.filter_map(|pass| fs::read_to_string(pass.unwrap().path().join(path)).ok()).collect()
@@ -185,7 +188,7 @@ async fn the_habits_of_administrators_survive_a_rollback_and_the_next_update() {
     failed(apply(&system, &plan.id).await);
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_differences(&system, &before, &[]);
-    assert!(!system.layout.back(&plan.id).join("state").exists(), "copies of secrets are left");
+    assert!(!system.layout.back(&plan.id).join("state").exists(), "saved copies, which may hold secrets, must be deleted");
 
     let plan = update_to(&archive, &system, &[web("3")]).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
@@ -198,7 +201,7 @@ async fn what_maintainer_scripts_have_done_is_undone() {
     let old = Package::new("web", "1")
         .conffile("etc/web/moved", "1")
         .file("usr/share/web/docs/page", b"1")
-        // The previous version must not meet the new configuration.
+        // The previous version's postinst must not see the new version's configuration.
         .script("postinst", "for new in new generated/file conf.d/extra; do [ ! -e /etc/web/$new ] || : > /met; done");
     let other =
         Package::new("other", "1").file("usr/bin/taken", b"other").file("usr/bin/hidden", b"other");
@@ -225,7 +228,8 @@ async fn what_maintainer_scripts_have_done_is_undone() {
         .conffile("etc/web/conf.d/extra", "2")
         .script("postrm", "[ $1 != purge ] || : > /purged");
     let plan = update_to(&archive, &system, &[new, extra]).await;
-    // dpkg creates these when it first needs them.
+    // dpkg creates the diversions file on first use. Create it now, so that it is not a difference
+    // later.
     system.write("var/lib/dpkg/diversions", "");
     let before = state(&system);
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
@@ -296,7 +300,7 @@ async fn a_later_edit_in_a_new_directory_and_a_file_that_another_package_has_tak
         ["mine", "later"]
     );
     assert_eq!(run(system.dpkg().args(["-S", "/usr/bin/tool"])), "later: /usr/bin/tool\n");
-    assert_eq!(system.read("etc/pam.d/common-auth"), "old\n", "it names the new version's module");
+    assert_eq!(system.read("etc/pam.d/common-auth"), "old\n", "the file must be restored, because it names the new version's module");
 }
 
 #[tokio::test]
@@ -391,7 +395,8 @@ async fn after_a_power_cut_later_changes_are_told_from_those_of_the_update() {
     }
 }
 
-/// Dates the log so that only `file` was changed more than a minute after its last line.
+/// Rewrites `file` and backdates `log`, so that only `file` appears to have changed more than a
+/// minute after the transaction's last log line.
 async fn age_transaction(system: &System, log: &Path, file: &Path) {
     let ended = system.root().join("var/lib/dpkg/status").metadata().unwrap().ctime() + 1;
     super::until("the clock advances", || {
@@ -465,7 +470,7 @@ async fn a_version_that_refuses_the_rollback_keeps_its_configuration() {
 async fn a_plan_that_version_0_1_has_staged_is_installed_and_rolled_back() {
     let (archive, system) = system_with(&[web("1")]);
     system.write("etc/web/edited", "mine");
-    // As dpkg-repack made it: with the edited file as the package's own.
+    // Mimic dpkg-repack, which version 0.1 used: the package contains the edited conffile.
     let repacked =
         Package::new("web", "1").conffile("etc/web/edited", "mine").build(system.layout.state());
     let plan = update_to(&archive, &system, &[web("2")]).await;
@@ -483,7 +488,7 @@ async fn a_plan_that_version_0_1_has_staged_is_installed_and_rolled_back() {
     assert_eq!(
         system.read("var/lib/dpkg/status"),
         status,
-        "the conffile's digest is not the package's"
+        "dpkg must record the conffile's original digest, not that of the edited file"
     );
     assert_eq!(
         ["etc/web/edited", "usr/share/web/version"].map(|path| system.read(path)),

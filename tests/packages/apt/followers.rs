@@ -1,4 +1,5 @@
-//! A follower of a canary, with an archive that keeps only the newest version.
+//! Tests a node that follows a canary when the archive keeps only the newest version of each
+//! package.
 
 use lockkeeper_api::executor::ApplyReport;
 use lockkeeper_config::settings::{Packages, Settings, WithoutWayBack};
@@ -15,12 +16,13 @@ use super::{
     system::System,
 };
 
-/// The plan when these versions of `app` have passed their soak.
+/// Returns the follower's plan when `versions` of `app` have finished soaking.
 async fn plan(system: &System, versions: &[&str]) -> Option<Plan> {
     plan_with(system, Origins::All, versions, &[]).await
 }
 
-/// The same while the versions in `soaking` are verified and not ripe.
+/// Returns the follower's plan when `versions` of `app` have finished soaking, and the versions in
+/// `soaking` are verified but still soaking.
 async fn plan_with(
     system: &System,
     origins: Origins,
@@ -58,17 +60,17 @@ async fn a_staged_version_outlives_its_archive_unless_it_is_withdrawn_held_or_su
     archive.withdraw("app");
     archive.publish(&[Package::new("app", "4.1")]);
     assert_eq!(plan(&system, &["4.0"]).await.as_ref(), Some(&staged));
-    assert_eq!(plan(&system, &[]).await, None, "the canary has rolled it back");
+    assert_eq!(plan(&system, &[]).await, None, "the canary has rolled 4.0 back");
     assert_eq!(changes(&plan(&system, &["4.0", "4.1"]).await.unwrap()), ["app 1.0 4.1"]);
     run(system.program("apt-mark").args(["hold", "app"]));
-    assert_eq!(plan(&system, &["4.0"]).await, None, "it is on hold");
+    assert_eq!(plan(&system, &["4.0"]).await, None, "app is on hold");
     run(system.program("apt-mark").args(["unhold", "app"]));
 
     // The agent stages a plan again after a check that did not offer it.
     assert_eq!(plan(&system, &["4.0"]).await.as_ref(), Some(&staged));
     stage(&system.layout, &staged.id, WithoutWayBack::Allow).await.unwrap();
     assert_eq!(apply(&system, &staged.id).await, ApplyReport::Applied);
-    assert_eq!(plan(&system, &["4.0"]).await, None, "it is installed");
+    assert_eq!(plan(&system, &["4.0"]).await, None, "4.0 is already installed");
 }
 
 #[tokio::test]
@@ -99,7 +101,7 @@ async fn versions_that_the_archive_drops_during_their_soak_are_installed_one_by_
     // The canary has rolled version 5 back, and 2 and 3 are installed: only the copy of 4 stays.
     assert_eq!(plan_with(&system, from("o=Lab"), &all[..2], &["4"]).await, None);
     assert_eq!(files(&system.layout.soaking()).len(), 1);
-    // A copy does not get around a later change of packages.origins.
+    // A saved copy of a soaking version does not bypass a later change of `packages.origins`.
     assert_eq!(plan_with(&system, from("o=Other"), &all[..3], &[]).await, None);
     assert_eq!(files(&system.layout.soaking()).len(), 0);
 }

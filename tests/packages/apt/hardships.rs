@@ -1,4 +1,5 @@
-//! The rollback where it is hard: packages in each other's way, cut off, held, or not to be left.
+//! Tests difficult rollbacks: conflicting packages, interrupted transactions, holds, and packages
+//! that refuse to be removed or downgraded.
 
 use std::fs;
 
@@ -27,7 +28,7 @@ fn impossible(report: UndoReport) -> String {
     }
 }
 
-/// A system with these installed, its plan to the others staged, and what dpkg and apt know now.
+/// Installs `from` and stages the update to `to`. Also returns the package state before the update.
 async fn with(from: &[Package], to: &[Package]) -> (Archive, System, Plan, Known) {
     let archive = Archive::with(from);
     let names: Vec<&str> = from.iter().map(Package::name).collect();
@@ -38,6 +39,7 @@ async fn with(from: &[Package], to: &[Package]) -> (Archive, System, Plan, Known
     (archive, system, plan, known)
 }
 
+/// The status and version of each package, and the names of the automatically installed packages.
 type Known = (Vec<(String, String)>, Vec<String>);
 
 fn known(system: &System) -> Known {
@@ -58,7 +60,7 @@ async fn new_packages_and_new_versions_that_need_each_other_go_together() {
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(known(&system), before);
-    assert_eq!(system.read("prerm"), "upgrade\n", "replaced more than once");
+    assert_eq!(system.read("prerm"), "upgrade\n", "beta must be replaced only once");
 }
 
 #[tokio::test]
@@ -83,7 +85,7 @@ async fn what_an_admin_has_installed_since_and_needs_the_update_is_in_the_way_an
         assert!(reason.contains(expected), "{reason}");
         assert_eq!(known(&system), before);
         system.apt(&["remove", package]);
-        // The executor tries a refused one afresh.
+        // The executor retries a refused rollback from scratch.
         assert!(!plans::is_gone_back_from(&system.layout, &plan.id).unwrap());
         plans::forget_result(&system.layout, &plan.id, Way::Back).unwrap();
     }
@@ -93,7 +95,7 @@ async fn what_an_admin_has_installed_since_and_needs_the_update_is_in_the_way_an
 #[tokio::test]
 async fn a_file_that_moved_to_another_package_moves_back() {
     let moved = |package: Package| package.file("usr/share/moved", b"moved");
-    // dpkg goes by the names.
+    // Try both directions, because dpkg orders packages by name.
     for (from, to) in [("alpha", "beta"), ("beta", "alpha")] {
         for (relation, new) in
             [("Breaks", true), ("Breaks", false), ("X-No", true), ("X-No", false)]
@@ -153,11 +155,11 @@ async fn an_earlier_version_that_refuses_to_come_back_fails_the_undo_and_keeps_i
         reason.starts_with("alpha is at 1.1; files that no package owns were not restored ("),
         "{reason}"
     );
-    assert!(reason.contains("subprocess"), "dpkg's word for it is missing: {reason}");
+    assert!(reason.contains("subprocess"), "dpkg's error message is missing: {reason}");
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert_eq!(system.version("beta"), "ii 1.0");
     assert!(system.root().join("var/lib/dpkg/info/alpha.prerm").exists());
-    // It has ended: asked again, it answers the same.
+    // Repeating a finished rollback returns the stored result.
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Failed { reason });
 }
 
@@ -209,7 +211,7 @@ async fn an_update_cut_off_while_it_was_unpacked_is_undone_without_being_finishe
         assert_eq!(system.read("usr/share/many/2999"), "1.0");
         assert!(!system.root().join("usr/share/fresh").exists(), "{cut_off}");
         assert!(!system.root().join("configured").exists());
-        // It is over, and may be forgotten.
+        // The rollback has finished, so the plan's results may be cleared.
         assert!(plans::is_gone_back_from(&system.layout, &plan.id).unwrap());
         assert!(!plans::is_under_way(&system.layout, &plan.id).unwrap());
         plans::forget_result(&system.layout, &plan.id, Way::Back).unwrap();
@@ -236,20 +238,20 @@ async fn a_way_back_that_is_cut_off_is_gone_to_its_end_and_holds_outlive_it() {
         until("dpkg unpacks", || half_way.exists()).await;
         kill_dpkg_of(&system);
     };
-    // dpkg dies, and what lives on is cut off, too.
+    // Kill dpkg, and cancel the rollback that started it.
     tokio::select! {
         biased;
         () = kill => {}
         outcome = attempt(&system, &plan.id, Way::Back) => panic!("{outcome:?}"),
     }
-    until("the apt that was cut off ends", || is_free(&system)).await;
+    until("the interrupted apt exits", || is_free(&system)).await;
     let report = undo_report(attempt(&system, &plan.id, Way::Back).await);
     assert_eq!(report, UndoReport::Undone);
     before.0.iter_mut().filter(|(name, _)| name == "many").for_each(|p| p.1 = "hi 1.0".into());
     assert_eq!(known(&system), before);
 }
 
-/// The set is rolled back so often, cut off at another point each time.
+/// How often the rollback is repeated, interrupted at a different point each time.
 const CUTS: u64 = 12;
 
 #[tokio::test]
@@ -287,7 +289,7 @@ async fn a_way_back_that_is_cut_off_anywhere_ends_on_the_set_from_before() {
         again();
         failed(apply(&system, id).await);
         let reached = async {
-            until("dpkg gets there", || length() > whole * cut / CUTS).await;
+            until("dpkg reaches the interruption point", || length() > whole * cut / CUTS).await;
         };
         tokio::select! {
             biased;
@@ -305,7 +307,7 @@ async fn a_way_back_that_is_cut_off_anywhere_ends_on_the_set_from_before() {
     assert_eq!(cuts, CUTS);
 }
 
-/// Kills what works on this system with real apt and dpkg, as a power cut does.
+/// Simulates a power cut by killing all apt and dpkg processes that work on this test system.
 fn kill_all_of(system: &System) {
     let root = system.root().parent().unwrap().to_str().unwrap().to_owned();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -323,7 +325,7 @@ fn kill_all_of(system: &System) {
     }
 }
 
-/// Works nobody with dpkg on this system?
+/// Returns whether both of dpkg's locks on this test system are free.
 fn is_free(system: &System) -> bool {
     ["lock-frontend", "lock"].iter().all(|lock| {
         let lock = system.root().join("var/lib/dpkg").join(lock);
@@ -369,7 +371,7 @@ async fn a_new_kernel_goes_unless_it_runs() {
         &[meta("1.0")],
         &[
             meta("1.1").field("Depends", &format!("{}, linux-image-99-lab", part("image"))),
-            // As Ubuntu has them.
+            // The dependency chain of Ubuntu's kernel packages.
             needs(&part("image"), &part("modules")),
             needs(&part("modules"), &part("main-modules-zfs")),
             needs(&part("main-modules-zfs"), "zfs-lab"),

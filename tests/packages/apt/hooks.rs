@@ -1,5 +1,5 @@
-//! What runs around dpkg on machines as people have them: what keeps a history of /etc, what opens a /usr that is
-//! read-only, and what builds modules for a new kernel.
+//! Tests transactions with hooks that commonly run around dpkg: etckeeper, remounting a read-only
+//! `/usr`, and DKMS module builds for a new kernel.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
@@ -22,8 +22,8 @@ fn hooks(system: &System, before: &str, after: &str) {
     system.write("etc/apt/apt.conf.d/90hooks", &text);
 }
 
-/// etckeeper with `AVOID_COMMIT_BEFORE_INSTALL=1`, in its own words: nothing is installed while something in /etc
-/// is not committed, and what dpkg has changed there is committed afterwards.
+/// Imitates etckeeper with `AVOID_COMMIT_BEFORE_INSTALL=1`, including its messages. It aborts apt
+/// while `/etc` has uncommitted changes, and commits dpkg's changes afterwards.
 struct Keeper<'s> {
     system: &'s System,
 }
@@ -64,7 +64,7 @@ impl<'s> Keeper<'s> {
     }
 
     fn assert_clean(&self, when: &str) {
-        assert!(!self.run("unclean"), "/etc has changes that nobody has committed, {when}");
+        assert!(!self.run("unclean"), "/etc has uncommitted changes {when}");
     }
 }
 
@@ -88,13 +88,13 @@ async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() 
     assert!(reason.contains("Manually commit and restart"), "{reason}");
     plans::forget_result(&system.layout, &plan.id, Way::There).unwrap();
 
-    // dpkg dies in the middle, so apt runs twice; then a script fails, and the set is rolled back.
+    // dpkg is killed midway, so apt runs twice. Then a postinst fails, and the plan is rolled back.
     keeper.run("commit");
     let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
     let reason = failed(report);
     assert!(reason.starts_with("bad 1.1 is half-configured"), "{reason}");
     assert_eq!(system.version("many"), "ii 1.1");
-    keeper.assert_clean("after a transaction that was cut off");
+    keeper.assert_clean("after an interrupted transaction");
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!((system.read("etc/bad"), system.version("many")), ("1.0".into(), "ii 1.0".into()));
     keeper.assert_clean("after the rollback");
@@ -113,7 +113,7 @@ async fn scripts_and_hooks_can_print_and_are_quoted() {
     assert!(report.contains("exit status 1: no licence"), "{report}");
 }
 
-/// A /usr that is mounted read-only.
+/// Mounts the test system's `/usr` read-only, with apt hooks that make it writable while dpkg runs.
 struct Closed(PathBuf);
 
 impl Closed {
@@ -127,7 +127,7 @@ impl Closed {
     }
 
     fn assert_closed(&self, when: &str) {
-        assert!(fs::write(self.0.join("try"), "").is_err(), "/usr was left open {when}");
+        assert!(fs::write(self.0.join("try"), "").is_err(), "/usr was left writable {when}");
     }
 }
 
@@ -147,21 +147,21 @@ async fn a_read_only_usr_that_apt_opens_is_opened_for_every_way() {
     archive.publish(&[app("1.1")]);
     let plan = staged(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    usr.assert_closed("after a good update");
+    usr.assert_closed("after a successful update");
 
-    // dpkg dies, what it was about is repaired, and a script fails.
+    // dpkg is killed, the interrupted package is repaired, and then a postinst fails.
     archive.publish(&[app("1.2").script("postinst", "exit 1"), many("1.1")]);
     let plan = staged(&system).await;
     let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
     failed(report);
     assert_eq!((system.version("app"), system.version("many")), ("iF 1.2".into(), "ii 1.1".into()));
-    usr.assert_closed("after a transaction that was cut off");
+    usr.assert_closed("after an interrupted transaction");
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!((system.version("app"), system.version("many")), ("ii 1.1".into(), "ii 1.0".into()));
     usr.assert_closed("after the rollback");
 }
 
-/// What DKMS says when a module does not build, and its status.
+/// A kernel hook with the output and exit status of DKMS when a module fails to build.
 const DKMS: &str = "#!/bin/sh
 echo 'Error! Bad return status for module build on kernel: 99-lab (x86_64)' >&2
 echo 'Consult /var/lib/dkms/wl/6.30/build/make.log for more information.' >&2
@@ -180,7 +180,7 @@ async fn a_kernel_that_a_module_is_not_built_for_is_left_out_alone_and_the_hook_
     fs::copy(program.trim(), system.root().join("bin/run-parts")).unwrap();
     let dkms = system.root().join("etc/kernel/postinst.d/dkms");
     fs::set_permissions(dkms, fs::Permissions::from_mode(0o755)).unwrap();
-    // As Debian's kernels have it.
+    // Debian's kernel packages run their hooks like this.
     let postinst = "run-parts --report --exit-on-error --arg=99-lab /etc/kernel/postinst.d";
     archive.publish(&[
         app("1.1"),

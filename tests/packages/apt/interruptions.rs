@@ -1,4 +1,5 @@
-//! Power cuts, killed programs, and other package managers at work.
+//! Tests apt transactions that meet a power cut, a killed process, or another running package
+//! manager.
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ use super::{
     until, updated,
 };
 
-/// A package whose unpacking takes long enough to be cut off in the middle.
+/// Returns the package `many`, which has so many files that a test can interrupt its unpacking.
 pub fn many(version: &str) -> Package {
     let package = Package::new("many", version);
     (0..3000).fold(package, |p, i| p.file(&format!("usr/share/many/{i}"), version.as_bytes()))
@@ -42,7 +43,7 @@ async fn an_unpacking_cut_off_by_a_power_cut_is_finished_offline_at_the_second_a
     let plan = staged(&system).await;
     drop(archive);
 
-    // The first attempt: dpkg dies with its journal dirty.
+    // Simulate the first attempt: dpkg is killed and leaves its journal dirty.
     plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
     let dir = system.layout.plan(&plan.id);
     let debs = plan.packages.iter().map(|package| repository::deb_path(&dir, package));
@@ -75,7 +76,7 @@ async fn a_dpkg_killed_during_the_transaction_is_repaired_in_the_same_attempt() 
     assert_eq!(system.version("many"), "ii 1.1");
 }
 
-/// Installs a plan with the package `many`, in the middle of which dpkg is killed.
+/// Applies a plan that contains the package `many`, and kills dpkg while it unpacks that package.
 pub async fn apply_with_a_dpkg_that_dies(system: &System, plan: &PlanId) -> ApplyReport {
     let half_way = system.root().join("usr/share/many/100.dpkg-new");
     let kill = async {
@@ -85,7 +86,7 @@ pub async fn apply_with_a_dpkg_that_dies(system: &System, plan: &PlanId) -> Appl
     tokio::join!(apply(system, plan), kill).0
 }
 
-/// Kills the dpkg that works on this system, and no other.
+/// Kills the dpkg process that works on this test system, and no other.
 pub fn kill_dpkg_of(system: &System) {
     let root = format!("--root={}", system.root().display());
     let mut killed = 0;
@@ -108,7 +109,8 @@ pub fn quietly(command: &mut Command) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-/// Runs a real dpkg that stays in its postinst, with dpkg's lock, until it is told to go on.
+/// Starts a real dpkg that holds its lock and blocks in a postinst until the test writes to the
+/// FIFO `/go`.
 async fn dpkg_at_work(system: &System) -> Child {
     let fifo = system.root().join("go");
     run(Command::new("mkfifo").arg(&fifo));
@@ -117,7 +119,7 @@ async fn dpkg_at_work(system: &System) -> Child {
     let deb = Package::new("slow", "1.0").script("postinst", wait).build(folder.path());
     let child = quietly(system.dpkg().arg("-i").arg(deb));
     let at_work = system.root().join("at-work");
-    until("dpkg is at work", || at_work.exists()).await;
+    until("dpkg runs the postinst", || at_work.exists()).await;
     child
 }
 
@@ -196,7 +198,8 @@ async fn what_was_cut_off_after_dpkg_had_noted_the_new_version_is_unpacked_again
     let plan = staged(&system).await;
     drop(archive);
     plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
-    // apt sees 1.1 and has nothing to upgrade; dpkg will not configure it.
+    // In the state written below, apt sees 1.1 and has nothing to upgrade, but dpkg refuses to
+    // configure the package.
     let path = "var/lib/dpkg/status";
     let status = system.read(path);
     let stanza = |stanza: &str| {
@@ -216,12 +219,13 @@ async fn what_was_cut_off_after_dpkg_had_noted_the_new_version_is_unpacked_again
     assert_eq!(system.read("usr/share/alpha/version"), "1.1");
 }
 
-/// The kernel takes the largest process when memory runs out.
+/// The OOM killer picks the largest process, so apt-get can die while its dpkg keeps running.
 #[tokio::test]
 async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
     let archive = Archive::with(&[Package::new("alpha", "1.0"), Package::new("beta", "1.0")]);
     let system = System::with(&archive, &["alpha", "beta"]);
-    // dpkg itself ends when it has something to tell apt-get; the script runs again then.
+    // dpkg exits when it next reports to the killed apt-get. The postinst then runs again, and must
+    // not block a second time.
     let wait = "[ ! -e /at-work ] || exit 0; : > /at-work; read go < /go";
     archive.publish(&[
         Package::new("alpha", "1.1").script("postinst", wait),
@@ -231,10 +235,10 @@ async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
     let fifo = system.root().join("go");
     run(Command::new("mkfifo").arg(&fifo));
     let kill = async {
-        until("dpkg is at work", || system.root().join("at-work").exists()).await;
+        until("dpkg runs the postinst", || system.root().join("at-work").exists()).await;
         let lists = system.layout.plan(&plan.id).join("lists");
         kill_apt_get_with(&lists.display().to_string());
-        // Whoever does not wait has tried by then.
+        // Long enough that a transaction that did not wait for dpkg would already have retried.
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         tokio::task::spawn_blocking(move || fs::write(fifo, "go\n")).await.unwrap().unwrap();
     };
@@ -246,7 +250,7 @@ async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
     );
 }
 
-/// Kills the apt-get that has this among its arguments, and nothing that it has started.
+/// Kills the apt-get whose command line contains `argument`, but not its child processes.
 fn kill_apt_get_with(word: &str) {
     let mut killed = 0;
     for entry in fs::read_dir("/proc").unwrap().flatten() {

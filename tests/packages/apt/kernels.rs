@@ -1,4 +1,4 @@
-//! Kernels that nobody needs any more: which go, and what becomes of that when it is cut off.
+//! Tests which old kernels are removed after an update, and that an interrupted removal is resumed.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -20,7 +20,7 @@ fn name(part: &str, abi: u32) -> String {
     format!("linux-{part}-6.8.0-{abi}-generic")
 }
 
-/// The packages of a kernel as Ubuntu has them.
+/// Returns the meta, image and modules packages of a kernel, with Ubuntu's names and dependencies.
 fn kernel(abi: u32) -> Vec<Package> {
     let version = format!("6.8.0-{abi}.{abi}");
     let new = |name: &str| Package::new(name, &version).arch("amd64");
@@ -32,7 +32,8 @@ fn kernel(abi: u32) -> Vec<Package> {
     ]
 }
 
-/// Ubuntu's own configuration of what stays. `6.8.0-1` was the first kernel here, and `abis` followed.
+/// Returns a system with Ubuntu's autoremove configuration, on which kernel `6.8.0-1` and then the
+/// kernels `abis` were installed.
 fn machine(abis: &[u32]) -> (Archive, System) {
     let archive = Archive::with(&[kernel(1), vec![Package::new("linux-base", "1")]].concat());
     let system = System::with(&archive, &["linux-image-generic"]);
@@ -73,7 +74,7 @@ async fn goes(system: &System, plan: &Plan) -> Vec<String> {
 async fn what_a_plan_says_will_go_goes_once_it_is_confirmed_and_nothing_else() {
     let (archive, system) = machine(&[2]);
     let layout = &system.layout;
-    // Nobody needs it, and it is no kernel.
+    // An autoremovable package that is not a kernel must stay.
     archive.publish(&[Package::new("leftover", "1")]);
     system.apt(&["update"]);
     system.apt(&["install", "leftover"]);
@@ -83,8 +84,8 @@ async fn what_a_plan_says_will_go_goes_once_it_is_confirmed_and_nothing_else() {
     assert_eq!(goes(&system, &plan).await, of(&[1]));
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 
-    // As long as the update may be rolled back, all stay.
-    assert!(!old_kernels::confirm(layout).unwrap(), "which kernel was before is not known");
+    // All kernels stay as long as the update can be rolled back.
+    assert!(!old_kernels::confirm(layout).unwrap(), "the previous kernel is not known yet");
     assert!(old_kernels::confirm(layout).unwrap());
     remove(&system).await.unwrap();
     assert_eq!(installed(&system), of(&[1, 2, 3]));
@@ -104,7 +105,7 @@ async fn kernels_stay_that_worked_are_wanted_by_hand_or_are_needed() {
     system.apt(&["update"]);
     system.apt(&["install", "driver"]);
     check(&system.layout).await.unwrap();
-    // The newest two are apt's to keep; that one ran before they came.
+    // apt keeps the newest two kernels. 6.8.0-4 stays because it ran before they were installed.
     Kernels::first("6.8.0-4-generic").store(&system.layout).unwrap();
     assert!(old_kernels::confirm(&system.layout).unwrap());
     remove(&system).await.unwrap();
@@ -128,6 +129,6 @@ async fn a_removal_that_was_cut_off_is_finished_before_anything_else() {
     old_kernels::go_on(layout, LIMIT).await.unwrap();
     assert_eq!(installed(&system), of(&[3, 4]));
     assert!(package_manager::condition(layout).await.unwrap().broken.is_empty());
-    // And no more than that.
+    // Resuming a second time has nothing left to do.
     old_kernels::go_on(layout, LIMIT).await.unwrap();
 }

@@ -1,7 +1,7 @@
-//! Check, stage and apply with real apt and dpkg, on a small system in a directory, from a signed
-//! archive. Needs root, and apt-utils, btrfs-progs, gnupg.
+//! Tests checking, staging, installing and rolling back with real apt and dpkg, on a minimal system
+//! in a directory that uses a signed archive. Needs root, apt-utils, btrfs-progs and gnupg.
 
-// The tests run the real tools, as an admin would; a helper that cannot go on ends its test.
+// The tests spawn the real package tools, and helpers fail a test by panicking.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)]
 
 mod admins;
@@ -49,11 +49,11 @@ use crate::checking::{check, check_by};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits for a condition; the test fails when it does not come.
+/// Polls until `condition` holds, and fails the test after `WAIT_TIMEOUT`.
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = clock::since_boot() + PATIENCE;
     while !condition() {
-        assert!(clock::since_boot() < deadline, "{what}");
+        assert!(clock::since_boot() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -68,12 +68,12 @@ async fn staged(system: &System) -> Plan {
     plan
 }
 
-/// As the transient unit does it, after the attempt has been counted.
+/// Counts an attempt and installs the plan, as the executor and its transient unit do.
 async fn apply(system: &System, id: &PlanId) -> ApplyReport {
     apply_report(attempt(system, id, Way::There).await)
 }
 
-/// The same for the rollback.
+/// Counts an attempt and rolls the plan back, as the executor and its transient unit do.
 async fn undo(system: &System, id: &PlanId) -> UndoReport {
     undo_report(attempt(system, id, Way::Back).await)
 }
@@ -99,7 +99,7 @@ fn failed(report: ApplyReport) -> String {
     }
 }
 
-/// `name old new` of each package of a plan.
+/// Formats each package of a plan as `name old-version new-version`.
 fn changes(plan: &Plan) -> Vec<String> {
     let from = |p: &PackageChange| p.from.clone().unwrap_or_default();
     plan.packages.iter().map(|p| format!("{} {} {}", p.name, from(p), p.to)).collect()
@@ -114,7 +114,8 @@ fn files(folder: &Path) -> Vec<String> {
     names
 }
 
-/// alpha, beta (needs delta from 1.1 on) and gamma at 1.0, then at 1.1.
+/// Returns a system with alpha, beta and gamma at 1.0, and an archive that offers 1.1 of each. beta
+/// 1.1 adds a dependency on delta.
 fn updated() -> (Archive, System) {
     let beta = Package::new("beta", "1:1.0").arch("amd64");
     let archive =

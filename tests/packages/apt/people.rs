@@ -1,5 +1,6 @@
-//! apt as people have it: hooks, dead sources, mirrors, keys and settings with which `apt-get upgrade` goes on, or
-//! says why not.
+//! Tests update checks with apt setups that are common on real machines: hooks, dead sources,
+//! mirrors, keys and options. Like `apt-get upgrade`, the check must either succeed or say why it
+//! cannot.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -24,7 +25,8 @@ fn says<'a>(origin: &'a str, codename: &'a str) -> [(&'a str, &'a str); 4] {
     [("Origin", origin), ("Label", origin), ("Suite", codename), ("Codename", codename)]
 }
 
-/// A Debian with `base` installed at 1.0 and at 1.1 in its archive, and an archive of somebody else's.
+/// A Debian system with an additional vendor archive. `base` is installed at 1.0, and Debian's
+/// archive offers 1.1.
 struct Usual {
     system: System,
     debian: Archive,
@@ -47,7 +49,8 @@ impl Usual {
         usual
     }
 
-    /// Replaces the lines of apt's configuration that begin so.
+    /// Removes the lines of `apt.conf` that start with `old` (none if it is empty), and appends
+    /// `new`.
     fn configure(&self, old: &str, new: &str) {
         let text = self.system.read("etc/apt.conf");
         let lines = text.lines().filter(|line| old.is_empty() || !line.starts_with(old));
@@ -60,7 +63,7 @@ impl Usual {
         check_by(&self.system.layout, own).await.map_err(|error| error.to_string())
     }
 
-    /// What it would install, and what it says beside that.
+    /// Runs a check, and returns the planned changes and the texts of its warnings.
     async fn planned(&self) -> (Vec<String>, Vec<String>) {
         let report = self.check().await.unwrap();
         let notes = report.notes.iter().map(|note| note.text.clone()).collect();
@@ -71,14 +74,15 @@ impl Usual {
         assert_eq!(self.planned().await, (vec!["base 1.0 1.1".to_owned()], Vec::new()));
     }
 
-    /// The note about the distribution's source, of which nothing is planned.
+    /// Asserts that a check plans nothing and has one warning, about Debian's source. Returns that
+    /// warning.
     async fn broken_source(&self) -> String {
         let (found, notes) = self.planned().await;
         assert_eq!((found.len(), notes.len()), (0, 1), "{found:?} {notes:?}");
         notes.concat()
     }
 
-    /// The admin runs apt-get update, while a server of this test answers.
+    /// Runs `apt-get update` asynchronously, so that the test's HTTP server can respond meanwhile.
     async fn update(&self, options: &[&str]) {
         let mut apt_get = tokio::process::Command::from(self.system.program("apt-get"));
         let done = apt_get.args(["-q", "update"]).args(options).output().await.unwrap();
@@ -93,7 +97,7 @@ async fn hooks_of_a_refresh_that_write_elsewhere_are_nothing_to_a_check() {
         let hook = format!("APT::Update::{hook} {{ \"date > /nowhere/apt-stamp\"; }};");
         usual.configure("APT::Update", &hook);
         usual.finds_the_update().await;
-        // A stage is read by apt as an archive is.
+        // Staging must work too, because apt reads the staged packages as an archive.
         super::staged(&usual.system).await;
     }
 }
@@ -116,7 +120,7 @@ async fn the_second_of_two_mirrors_serves_when_the_first_is_dead() {
     usual.system.write("etc/apt/mirrors/debian.list", &servers);
     let source = format!("deb mirror+file:{} ./\n", list.display());
     usual.system.write("etc/apt/sources.list", &source);
-    // What every system has.
+    // Use apt's usual number of retries; the test system sets it to 0.
     usual.configure("Acquire::Retries", "Acquire::Retries \"3\";");
     usual.finds_the_update().await;
     let by_site = |packages: &mut Packages| {
@@ -195,7 +199,7 @@ async fn a_preferred_release_does_not_hide_its_security_updates() {
     let security = Archive::that_says(&says, &fixed);
     usual.system.add("security", &security);
     assert_eq!(usual.planned().await.0, ["base 1.0 1.2"]);
-    // Another release is still not preferred.
+    // Other suites, such as backports, still rank below the default release.
     let next = Archive::that_says(
         &self::says("Debian", "bookworm-backports"),
         &[Package::new("base", "3")],
@@ -255,44 +259,44 @@ async fn a_package_that_is_in_apts_way_is_named() {
     assert!(error.contains("old-app: Depends: libssl1.0.0 but it is not installable"), "{error}");
 }
 
-/// What somebody has done to a machine's apt.
+/// A change that an administrator has made to a machine's apt setup.
 type Done = fn(&Usual);
 
-/// Each of these is put right again before the next one.
+/// Named apt setups to test. Each is reverted before the next one is applied.
 const MACHINES: &[(&str, Done)] = &[
-    ("as it was installed", |_| {}),
+    ("default setup", |_| {}),
     ("a hook writes elsewhere", |usual| {
         usual.configured("APT::Update::Post-Invoke { \"date > /nowhere/apt-stamp\"; };");
     }),
-    ("a disc among the sources", |usual| {
+    ("a cdrom source", |usual| {
         let disc = "deb cdrom:[Debian GNU/Linux 12.0.0 _Bookworm_]/ bookworm main\n";
         usual.system.write("etc/apt/sources.list", &(disc.to_owned() + &usual.debian.source()));
     }),
-    ("a preferred release", |usual| usual.configured("APT::Default-Release \"bookworm\";")),
+    ("a default release", |usual| usual.configured("APT::Default-Release \"bookworm\";")),
     ("no recommended packages", |usual| usual.configured("APT::Install-Recommends \"false\";")),
-    ("new packages at an upgrade", |usual| {
+    ("upgrades may install new packages", |usual| {
         usual.configured("APT::Get::Upgrade-Allow-New \"true\";");
     }),
-    ("every phase", |usual| {
+    ("always include phased updates", |usual| {
         usual.configured("APT::Get::Always-Include-Phased-Updates \"true\";");
     }),
-    ("no phase", |usual| {
+    ("never include phased updates", |usual| {
         usual.configured("APT::Get::Never-Include-Phased-Updates \"true\";");
     }),
     ("holds", |usual| drop(usual.system.mark(&["hold", "base", "own"]))),
-    ("a pin to what is installed", |usual| {
+    ("a pin to the installed version", |usual| {
         let pin = "Package: base\nPin: version 1.0\nPin-Priority: 900\n";
         usual.system.write("etc/apt/preferences.d/people", pin);
     }),
-    ("a source that nobody wants", |usual| {
+    ("a source with a negative pin", |usual| {
         let pin = "Package: *\nPin: release o=Vendor\nPin-Priority: -1\n";
         usual.system.write("etc/apt/preferences.d/people", pin);
     }),
-    ("a third party that is gone", |usual| {
+    ("a third-party source without InRelease", |usual| {
         fs::rename(usual.vendor.path().join("InRelease"), usual.vendor.path().join("gone"))
             .unwrap();
     }),
-    ("quiet, and never sure", |usual| {
+    ("quiet, assume-no and ignore-hold", |usual| {
         usual.configured("quiet \"2\";\nAPT::Get::Assume-No \"true\";\nAPT::Ignore-Hold \"true\";");
     }),
 ];
@@ -302,9 +306,10 @@ impl Usual {
         self.system.write("etc/apt/apt.conf.d/people", &(text.to_owned() + "\n"));
     }
 
-    /// What `apt-get upgrade` would install here, and what it says that it leaves.
+    /// Returns the packages that plain `apt-get upgrade` would install, and those it would keep
+    /// back.
     fn by_hand(&self) -> Simulation {
-        // Also where it complains of a source.
+        // Ignore the exit status: some setups have a broken source.
         let _ = self.system.program("apt-get").args(["-q", "update"]).output().unwrap();
         let upgrade = ["-o", "quiet=1", "-o", "APT::Get::Assume-No=false", "-s", "upgrade"];
         simulation::parse(&run(self.system.program("apt-get").args(upgrade))).unwrap()
@@ -337,7 +342,7 @@ async fn whatever_apt_get_upgrade_would_install_is_planned_or_named_on_every_suc
         let kept = |name: &str| {
             report.kept_back.iter().any(|kept| kept.name == name && !kept.why.text.is_empty())
         };
-        // apt goes on using the old list of a broken source.
+        // Unlike the check, apt keeps using the old package list of a broken source.
         let vendor_is_named = report.notes.iter().any(|note| note.text.contains("vendor.list"));
         for wanted in by_hand.installs.iter().filter(|p| !(vendor_is_named && p.name == "own")) {
             let found = planned.contains(&(&wanted.name, &wanted.to)) || kept(&wanted.name);
@@ -345,10 +350,11 @@ async fn whatever_apt_get_upgrade_would_install_is_planned_or_named_on_every_suc
         }
         for name in by_hand.kept.iter().chain(&by_hand.deferred) {
             let found = planned.iter().any(|(planned, _)| planned == name) || kept(name);
-            assert!(found, "{machine}: apt keeps {name} back, and nobody says why: {report:?}");
+            assert!(found, "{machine}: apt keeps {name} back, but the report gives no reason: {report:?}");
         }
-        // Not all of it is left to reasons.
-        let waits = ["holds", "a pin to what is installed"].contains(machine);
+        // Keeping everything back would pass the assertions above, so `base` must be planned unless
+        // it is held or pinned.
+        let waits = ["holds", "a pin to the installed version"].contains(machine);
         assert_eq!(planned.contains(&("base", "1.1")), !waits, "{machine}: {report:?}");
 
         for file in ["etc/apt/apt.conf.d/people", "etc/apt/preferences.d/people"] {

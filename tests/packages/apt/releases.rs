@@ -1,4 +1,5 @@
-//! A node that follows a release channel: real metadata, read as the executor reads it, and real apt.
+//! Tests a node that follows a release channel, with real signed metadata, the executor's channel
+//! code and real apt.
 
 use std::{
     collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration,
@@ -42,14 +43,14 @@ use super::{
 
 const CHOICE: &str = "of the test";
 
-/// A channel, and a node that follows it.
+/// A release channel, an apt archive, and a node that follows the channel.
 struct Fleet {
     dir: TempDir,
     archive: Archive,
     node: System,
 }
 
-/// For this system.
+/// Returns a release's package set for the host's distribution and architecture.
 async fn set(packages: Vec<release::Package>) -> Set {
     let (distribution, arch) = managers::this_system().await.unwrap();
     let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
@@ -57,7 +58,7 @@ async fn set(packages: Vec<release::Package>) -> Set {
 }
 
 impl Fleet {
-    /// alpha and beta at 1.0; the archive has 1.1 and 1.2 of both.
+    /// Installs alpha and beta at 1.0. The archive also has 1.1 and 1.2 of both.
     async fn new() -> Self {
         let both = |version: &str| ["alpha", "beta"].map(|name| Package::new(name, version));
         let archive = Archive::with(&both("1.0"));
@@ -76,7 +77,8 @@ impl Fleet {
         Publisher::open(&self.dir.path().join("channel"), Lifetimes::default()).unwrap()
     }
 
-    /// A release with these packages of the archive, offered to everybody.
+    /// Publishes a release of the given `(name, version)` packages from the archive, and offers it
+    /// to all nodes.
     async fn release(&self, version: &str, packages: &[(&str, &str)]) {
         let found = packages.iter().map(|(name, version)| self.package(name, version));
         self.release_of(version, found.collect()).await;
@@ -112,7 +114,7 @@ impl Fleet {
         publisher.commit(clock::wall()).await.unwrap();
     }
 
-    /// As the archive has it.
+    /// Returns a package's release entry, with the digest and size from the archive's index.
     fn package(&self, name: &str, version: &str) -> release::Package {
         let index = fs::read_to_string(self.archive.path().join("Packages")).unwrap();
         let fields = |stanza: &str| -> BTreeMap<String, String> {
@@ -139,7 +141,7 @@ impl Fleet {
         Places { spool, memory: self.dir.path().join("memory") }
     }
 
-    /// What `Check` does.
+    /// Checks for updates as the executor's `Check` method does.
     async fn check(&self) -> (CheckReport, Report) {
         let followed = Channel {
             name: "stable".to_owned(),
@@ -179,7 +181,7 @@ impl Fleet {
         assert_eq!(apply(&self.node, &plan.id).await, ApplyReport::Applied);
     }
 
-    /// Checks, installs what is found, and checks again.
+    /// Checks for updates, installs the plan, and returns the channel report of a second check.
     async fn update(&self) -> Report {
         let plan = self.check().await.0.plan.expect("a plan");
         self.install(&plan).await;
@@ -197,7 +199,7 @@ fn runs(report: &Report) -> Option<String> {
     report.current.as_ref().map(ToString::to_string)
 }
 
-/// `name version: why` of what is kept back by the release.
+/// Formats each package that the release keeps back as `name version: reason`.
 fn kept(report: &CheckReport) -> Vec<String> {
     let by_release = report.kept_back.iter().filter(|kept| kept.why.code == Code::Release);
     by_release.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect()
@@ -207,7 +209,7 @@ fn kept(report: &CheckReport) -> Vec<String> {
 async fn exactly_the_release_is_installed_and_then_it_is_known_to_run() {
     let fleet = Fleet::new().await;
     let (report, release) = fleet.check().await;
-    assert_eq!(report.plan, None, "nothing without a release");
+    assert_eq!(report.plan, None, "nothing is planned without a release");
     let none = "stable has no release for this node";
     assert_eq!(kept(&report), [format!("alpha 1.2: {none}"), format!("beta 1.2: {none}")]);
     assert_eq!((runs(&release), release.target), (None, None));
@@ -242,7 +244,7 @@ async fn a_release_that_is_withdrawn_is_not_on_offer_any_more_and_is_left_only_t
     let recall = |offers: &mut Vec<Offer>| offers[1].recalled = Some("eats disks".to_owned());
     fleet.list(recall).await;
     let (report, release) = fleet.check().await;
-    assert_eq!(report.plan, None, "before it was installed");
+    assert_eq!(report.plan, None, "the release was recalled before it was installed");
     assert_eq!(release.held, ["2.0.0 was recalled: eats disks"]);
     assert_eq!(runs(&release).as_deref(), Some("1.0.0"));
 
@@ -250,7 +252,7 @@ async fn a_release_that_is_withdrawn_is_not_on_offer_any_more_and_is_left_only_t
     assert_eq!(runs(&fleet.update().await).as_deref(), Some("2.0.0"));
     fleet.list(recall).await;
     let (report, release) = fleet.check().await;
-    assert_eq!(report.plan, None, "the channel does not say to go back");
+    assert_eq!(report.plan, None, "the channel does not allow a downgrade");
     assert_eq!(runs(&release).as_deref(), Some("2.0.0"));
     fleet.list(|offers| offers[0].downgrade = true).await;
     let plan = fleet.check().await.0.plan.unwrap();
@@ -270,7 +272,7 @@ async fn another_file_of_the_same_version_is_not_the_release() {
     assert!(kept(&report).iter().any(|kept| kept.ends_with(said)), "{:?}", kept(&report));
     let release = fleet.update().await;
     assert_eq!(release.lacks, ["alpha:all 1.2"]);
-    assert_eq!(runs(&release), None, "it is not there as a whole");
+    assert_eq!(runs(&release), None, "the release is only partly installed");
 }
 
 #[tokio::test]
@@ -280,7 +282,7 @@ async fn what_the_archive_has_no_more_is_named_and_the_release_does_not_count_as
     fleet.release_of("1.0.0", vec![fleet.package("alpha", "1.1"), gone]).await;
     let release = fleet.update().await;
     assert_eq!((runs(&release), release.lacks), (None, vec!["beta:all 1.0.5".to_owned()]));
-    // What somebody has installed that is newer is no reason to wait.
+    // A newer version that an admin has installed satisfies the release.
     fleet.node.apt(&["update"]);
     fleet.node.apt(&["install", "beta=1.1"]);
     let (_, release) = fleet.check().await;
@@ -330,7 +332,7 @@ async fn a_channel_that_nobody_signs_any_more_stops_all_installs() {
     assert_eq!(against(until - Duration::from_secs(1)), None);
     let said = against(until).unwrap();
     assert!(said.starts_with("the channel that release 1.0.0 is of has expired at "), "{said}");
-    // What was signed three weeks ago is two weeks good.
+    // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
     let long_ago = clock::wall() - Duration::from_secs(21 * 24 * 3600);
     fleet.publisher().refresh(long_ago).await.unwrap();
     let (report, release) = fleet.check().await;
@@ -408,15 +410,15 @@ async fn a_release_brings_the_archive_that_still_has_what_the_others_have_replac
     let (report, release) = fleet.check().await;
     assert_eq!((report.plan, release.lacks), (None, vec!["alpha:all 1.1".to_owned()]));
 
-    // A small system has no file with the name localhost.
+    // Use the IP address, because the minimal test system cannot resolve `localhost`.
     let line = format!("deb http://127.0.0.1:{} ./", server.url.port().unwrap());
     let archives = vec![archive::Archive::parse(&line).unwrap()];
     fleet.release_with("1.0.1", vec![wanted], archives).await;
     assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.1"));
     assert_eq!(fleet.has(), ["1.1", "1.0"]);
     let mode = fs::metadata(fleet.node.layout.sources()).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "an address may have a password in it");
-    // It is the release's, and goes with it.
+    assert_eq!(mode & 0o777, 0o600, "a source URL may contain a password");
+    // The added source belongs to release 1.0.1, so the next release removes it.
     fleet.release("1.0.2", &[("alpha", "1.2")]).await;
     assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.2"));
     assert!(!fleet.node.layout.sources().exists());
@@ -437,7 +439,7 @@ async fn what_was_withdrawn_is_not_begun_whatever_the_archives_say_and_nothing_o
     fleet.list(|offers| offers[0].recalled = Some("eats disks".to_owned())).await;
     fleet.archive.forge();
     let (report, _) = fleet.check().await;
-    assert_eq!(report.plan, None, "it is not staged any more");
+    assert_eq!(report.plan, None, "the recalled release must no longer be planned");
     let said = against().unwrap();
     assert_eq!(said, "release 1.0.0 is not on offer here any more: check again");
     plans::remember(layout, &plan, CHOICE, None).unwrap();
@@ -461,7 +463,7 @@ async fn a_way_back_that_cannot_be_had_is_not_taken_for_gone() {
         .await;
     let (report, release) = fleet.check().await;
     assert_eq!(report.plan, None);
-    assert_eq!(runs(&release).as_deref(), Some("2.0.0"), "it still does");
+    assert_eq!(runs(&release).as_deref(), Some("2.0.0"), "the node still runs the recalled release");
     assert_eq!(release.lacks, ["alpha:all 1.1"]);
 }
 

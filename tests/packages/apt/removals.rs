@@ -1,4 +1,5 @@
-//! `packages.removals = "allow"`: what goes for an update, what never does, and how it comes back.
+//! Tests `packages.removals = "allow"`: which packages an update may remove, and how a rollback
+//! restores them.
 
 use lockkeeper_api::executor::{ApplyReport, CheckReport, UndoReport};
 use lockkeeper_config::settings::{Packages, Removals, WithoutWayBack};
@@ -42,7 +43,8 @@ async fn staged(system: &System) -> Plan {
     plan
 }
 
-/// `web` 2 needs `libnew`, which takes over the files of `libold`, which `web` 1 needs.
+/// Returns a system in a library transition: `web` 1 needs `libold`, and `web` 2 needs `libnew`,
+/// which replaces `libold`.
 fn transition() -> (Archive, System) {
     let libold = Package::new("libold", "1").file("usr/lib/the-lib", b"old");
     let libold = libold.conffile("etc/libold.conf", "shipped\n");
@@ -56,7 +58,8 @@ fn transition() -> (Archive, System) {
     (archive, system)
 }
 
-/// All that dpkg and apt know of the packages, and the file that changes hands.
+/// Returns the package versions, the auto marks, the library file that changes owner, and
+/// `libold`'s conffile.
 fn known(system: &System) -> (Vec<(String, String)>, Vec<String>, String, String) {
     let file = system.read("usr/lib/the-lib");
     let conffile = system.read("etc/libold.conf");
@@ -75,7 +78,7 @@ async fn a_package_goes_for_an_update_and_comes_back_with_its_mark() {
     let plan = staged(&system).await;
     assert_eq!(changes(&plan), ["libnew  2", "web 1 2"]);
     assert_eq!(plan.removes[0].to_string(), "libold 1");
-    // From the stage alone.
+    // The installation and the rollback must need only the staged files.
     archive.withdraw("libnew");
     archive.withdraw("libold");
     std::fs::remove_dir_all(system.layout.lists()).unwrap();
@@ -115,7 +118,7 @@ async fn what_must_stay_keeps_back_only_what_it_is_in_the_way_of() {
         Package::new("shell", "2").field("Conflicts", "core"),
         Package::new("solo", "2"),
     ]);
-    // apt's own resolver spares what is essential.
+    // apt's own resolver never removes an essential package.
     let core = "shell 2: unmet: Conflicts: core but 1 is to be installed";
     let report = found(&system, |_| {}).await;
     assert_eq!(changes(report.plan.as_ref().unwrap()), ["solo 1 2", "tool 1 2"]);
@@ -142,7 +145,7 @@ async fn what_is_removed_is_part_of_the_plans_identity() {
     let same = Plan::new(plan.packages.clone()).unwrap();
     assert_ne!(same.id, plan.id);
     assert_eq!(same.removing(plan.removes.clone()), plan);
-    // Who takes the removal out of the document is found out.
+    // Tampering with a removal in `plan.json` is detected when the plan is loaded.
     let file = system.layout.plan(&plan.id).join("plan.json");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("\"libold\"", "\"libodd\"")).unwrap();

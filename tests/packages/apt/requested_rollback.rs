@@ -1,4 +1,5 @@
-//! The rollback of the last confirmed update: how long it is kept, and when it is refused.
+//! Tests `rebootctl rollback` of the last confirmed update: how long its saved packages are kept,
+//! and when it is refused.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -29,7 +30,7 @@ use super::{
 
 pub const KEEP: Duration = Duration::from_secs(3600);
 
-/// Stages, installs and confirms what the archive offers.
+/// Stages, installs and confirms the available updates.
 async fn update(system: &System) -> Plan {
     let plan = staged(system).await;
     assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
@@ -139,7 +140,7 @@ async fn the_files_that_a_rollback_replaced_outlive_their_plan() {
     fs::write(replaced.join("alpha.conf"), "edited").unwrap();
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     confirm_and_keep(layout, &plan.id, Duration::ZERO).unwrap();
-    assert!(!layout.back(&plan.id).exists(), "0 keeps nothing");
+    assert!(!layout.back(&plan.id).exists(), "a retention of 0 keeps no rollback");
 
     archive.publish(&[Package::new("gamma", "1.2")]);
     let next = staged(&system).await;
@@ -170,7 +171,7 @@ async fn the_kept_rollback_is_deleted_when_the_next_update_needs_its_space() {
     let first = update(&system).await;
     fs::write(layout.back(&first.id).join("ballast"), vec![1; 3 << 20]).unwrap();
 
-    // Digests do not compress.
+    // Use digests as incompressible file content.
     let noise: Vec<u8> = (0..40_000_u32).flat_map(|n| Sha256::digest(n.to_le_bytes())).collect();
     archive.publish(&[Package::new("gamma", "1.2").file("usr/share/gamma/noise", &noise)]);
     let second = staged(&system).await;

@@ -1,4 +1,4 @@
-//! A snapshot of a real btrfs root as the rollback. Needs btrfs-progs.
+//! Tests rollbacks that restore a snapshot of a real btrfs root. Needs btrfs-progs.
 
 use std::{
     collections::BTreeMap,
@@ -39,14 +39,15 @@ use super::{
     undo,
 };
 
-/// The disk goes first: nothing is removed from it while it is mounted.
+/// A test system on btrfs. `disk` is declared first so that it is unmounted before the system's
+/// directory is deleted.
 struct Node {
     disk: Disk,
     system: System,
     archive: Archive,
 }
 
-/// alpha and beta at 1.0 on a btrfs root, and newer ones in the archive.
+/// Returns a node with alpha and beta at 1.0 on a btrfs root, and newer versions in the archive.
 fn node() -> Node {
     node_with(256, &[Package::new("alpha", "1.0"), Package::new("beta", "1.0")])
 }
@@ -83,7 +84,8 @@ impl Node {
         plan
     }
 
-    /// What staging says is in the way of a snapshot.
+    /// Asserts that staging fails because the machine does not support a snapshot, and returns the
+    /// reason.
     async fn unfit(&self) -> String {
         let plan = plan(&self.system).await;
         let error = self.arrange(&plan).await.unwrap_err();
@@ -96,7 +98,7 @@ impl Node {
     }
 }
 
-/// Every file of a subvolume: what it is, whose, since when, and its content.
+/// Maps every path in a subvolume to its mode, owner, modification time and content.
 fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
     let (mut tree, mut open) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(path) = open.pop() {
@@ -138,7 +140,8 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
 
     assert_eq!(undo(system, &plan.id).await, UndoReport::Undone);
     assert_eq!(tree(&disk.top().join("@")), before);
-    // Until the next boot nothing has changed, and that is said.
+    // The running system is unchanged until the next boot, and both checks report that a reboot is
+    // needed.
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert!(is_pending(system).await);
     let problems =
@@ -156,7 +159,7 @@ async fn the_next_boot_starts_the_tree_from_before_byte_for_byte_and_our_state_s
     let problems =
         verify_installed(&system.layout, &plan.id, Expected::InstalledOrUndone).await.unwrap();
     assert!(problems.is_empty(), "{problems:?}");
-    // What was written since can still be had.
+    // Files written after the update are still available in the replaced root.
     let aside = node.snapshot(&plan.id).with_file_name("aside");
     assert_eq!(fs::read_to_string(aside.join("etc/since")).unwrap(), "written since");
     assert!(!is_mounted(&system.root().join("run/lockkeeper-executor/top")));
@@ -177,7 +180,7 @@ async fn what_a_failed_update_has_left_is_gone_with_its_root() {
     assert_eq!(undo(system, &plan.id).await, UndoReport::Undone);
     disk.boots();
     assert_eq!(system.version("beta"), "ii 1.0");
-    // The packages' rollback cannot do this.
+    // Restoring the snapshot also discards the file that the postinst created.
     assert!(!system.root().join("etc/data").exists());
 }
 
@@ -187,7 +190,7 @@ async fn a_way_back_that_was_cut_off_is_gone_to_its_end_and_never_turned_around(
     let Node { disk, system, .. } = &node;
     let plan = node.staged().await;
     assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
-    // Cut off while the copy was made …
+    // Simulate an interruption while the snapshot was being copied.
     let before = node.snapshot(&plan.id);
     let aside = before.with_file_name("aside");
     run(Command::new("btrfs").args(["subvolume", "snapshot"]).args([&before, &aside]));
@@ -195,7 +198,8 @@ async fn a_way_back_that_was_cut_off_is_gone_to_its_end_and_never_turned_around(
     assert_eq!(undo(system, &plan.id).await, UndoReport::Undone);
     let tree_before = tree(&before);
     assert_eq!(tree(&disk.top().join("@")), tree_before);
-    // … and before the end was written down, once before the boot and once after it.
+    // Simulate an interruption before the result was recorded, once before the reboot and once
+    // after it.
     for _ in 0..2 {
         let result = system.layout.plan(&plan.id).join("back-result.json");
         fs::remove_file(result).unwrap();
@@ -229,7 +233,7 @@ async fn the_last_snapshot_stays_until_the_next_and_one_on_trial_as_long_as_it_i
     archive.publish(&[Package::new("alpha", "1.2")]);
     let second = node.staged().await;
     assert_eq!(apply(system, &second.id).await, ApplyReport::Applied);
-    assert!(node.snapshot(&first.id).exists(), "it is not confirmed");
+    assert!(node.snapshot(&first.id).exists(), "the first plan is not confirmed yet");
     confirm(&system.layout, &first.id).unwrap();
     confirm(&system.layout, &second.id).unwrap();
     assert!(node.snapshot(&second.id).exists());
@@ -324,7 +328,7 @@ async fn subvolumes_inside_the_root_stay_empty_folders_or_are_named_as_what_is_i
     assert_eq!(mode & 0o7777, 0o700);
     fs::write(machines.join("two"), "").unwrap();
 
-    // The root that was left goes with the next snapshot, and what is inside with it.
+    // Taking the next snapshot deletes the replaced root, including its nested subvolumes.
     confirm(&system.layout, &plan.id).unwrap();
     node.archive.publish(&[Package::new("alpha", "1.2")]);
     let next = node.staged().await;
@@ -386,7 +390,7 @@ async fn another_root_than_the_one_it_was_staged_on_is_not_begun() {
     let node = node();
     let Node { disk, system, .. } = &node;
     let plan = node.staged().await;
-    // The admin went back to another snapshot meanwhile.
+    // Simulate an admin who switches the root to another snapshot after staging.
     let top = disk.top();
     run(Command::new("btrfs").args(["subvolume", "snapshot"]).args([top.join("@"), top.join("b")]));
     fs::rename(top.join("@"), top.join("a")).unwrap();
@@ -467,7 +471,8 @@ async fn a_plan_without_room_beside_what_it_replaces_is_not_staged() {
         stat.f_bavail * stat.f_frsize
     };
     for number in 0.. {
-        // Enough for an update that replaces what it does not need any more.
+        // The remaining space would be enough without a snapshot, which keeps replaced files
+        // allocated.
         if free() < 40 << 20 {
             break;
         }
@@ -478,7 +483,7 @@ async fn a_plan_without_room_beside_what_it_replaces_is_not_staged() {
     assert!(!plans::is_staged(&system.layout, &plan.id));
 }
 
-/// Bytes that nothing makes smaller.
+/// Returns `count` pseudo-random bytes, which do not compress.
 fn noise(count: usize) -> Vec<u8> {
     let mut seed = 1_u32;
     let next = || {

@@ -1,4 +1,5 @@
-//! Too little room, in bytes or in inodes: one package stays behind, not all of them.
+//! Tests that a shortage of disk space or inodes keeps back only the packages that do not fit, not
+//! the whole update.
 
 use std::{
     fs,
@@ -49,14 +50,14 @@ fn mount(place: &Path, options: &str) {
     run(Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(place));
 }
 
-/// A package with so many bytes in it.
+/// Returns a package with a data file of `bytes` bytes and a matching `Installed-Size`.
 fn heavy(name: &str, version: &str, bytes: usize) -> Package {
     Package::new(name, version)
         .field("Installed-Size", &bytes.div_ceil(1024).to_string())
         .file(&format!("usr/share/{name}/data"), &vec![b'x'; bytes])
 }
 
-/// `name: code` of what is kept back.
+/// Formats each kept-back package as `name: reason-code`.
 fn kept(report: &CheckReport) -> Vec<String> {
     report.kept_back.iter().map(|kept| format!("{}: {}", kept.name, kept.why.code)).collect()
 }
@@ -72,7 +73,7 @@ fn planned(report: &CheckReport) -> Vec<String> {
 
 const KERNEL: &str = "linux-image-6.8.0-";
 
-/// Kernels with the names and the needs of Ubuntu's.
+/// Returns the meta, image and modules packages of a kernel, with Ubuntu's names and dependencies.
 fn kernel(abi: u32) -> [Package; 3] {
     let release = format!("6.8.0-{abi}-generic");
     let (image, modules) = (format!("linux-image-{release}"), format!("linux-modules-{release}"));
@@ -109,14 +110,14 @@ async fn a_full_boot_keeps_a_kernel_back_and_nothing_else() {
     assert_eq!(text, expected);
     let meta = why(&report, "linux-image-generic");
     assert!(meta.contains("has no room for it"), "{meta}");
-    // The same again, now that there is a stage; and it is installed.
+    // A check gives the same result once the plan is staged, and the plan installs.
     let plan = report.plan.clone().unwrap();
     stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
     let again = check(&system.layout).await.unwrap();
     assert_eq!((again.plan, again.kept_back), (report.plan, report.kept_back));
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 
-    // What has the initial RAM disk recreated needs room for a second one.
+    // A package that regenerates the initramfs needs space for a second copy in `/boot`.
     let ramdisk = Package::new("udev", "1.2").script("postinst", "# update-initramfs -u");
     archive.publish(&[ramdisk]);
     system.apt(&["update"]);
@@ -130,14 +131,14 @@ async fn a_full_boot_keeps_a_kernel_back_and_nothing_else() {
     let report = check(&system.layout).await.unwrap();
     assert_eq!(planned(&report), ["alpha 1.1 1.2", "udev 1.2 1.3"]);
 
-    // There is room for one kernel more.
+    // Free enough space for one more kernel.
     boot.remove("vmlinuz-6.8.0-2-generic");
     boot.put("vmlinuz-6.8.0-2-generic", 64 << 10);
     let report = check(&system.layout).await.unwrap();
     assert!(planned(&report).contains(&format!("{KERNEL}3-generic  6.8.0-3.3")), "{report:?}");
 }
 
-/// A part of the system that is a file system of its own.
+/// A tmpfs mounted on a directory of the test system, to act as a separate partition.
 struct Part(PathBuf);
 
 impl Part {
@@ -185,7 +186,7 @@ async fn where_not_all_fits_security_updates_come_first_and_small_ones_before_la
     let expected = format!("{} has no room for it: it takes 24 MB", tmpfs.0.path().display());
     assert_eq!(why(&report, "large"), expected);
 
-    // Somebody fills it before it is staged.
+    // The file system fills up between the check and staging.
     fs::write(tmpfs.0.path().join("other"), vec![b'x'; 6 << 20]).unwrap();
     let plan = report.plan.unwrap();
     let error = stage(&layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
@@ -199,7 +200,7 @@ async fn where_not_all_fits_security_updates_come_first_and_small_ones_before_la
     assert_eq!(kept(&report), ["large: space", "middle: space"]);
 }
 
-/// Is there a rollback of all packages of a plan?
+/// Returns whether every package of a plan can be rolled back.
 fn is_secured(layout: &Layout, plan: &Plan) -> bool {
     plans::way_back(layout, &plan.id).unwrap().unwrap().missing().is_empty()
 }
@@ -228,7 +229,7 @@ async fn packages_are_not_saved_where_there_is_no_room() {
     let back = plans::way_back(layout, &plan.id).unwrap().unwrap();
     let How::Missing { why, .. } = &back.packages[0].how else { panic!("{back:?}") };
     assert_eq!(*why, format!("{} has no room for it", tmpfs.0.path().display()));
-    // Where there must be one, the package waits for room.
+    // If the settings require a rollback, the package is kept back until there is space to save it.
     for (policy, on_failure, expected) in [
         (WithoutWayBack::Refuse, OnFailure::RollBack, None),
         (WithoutWayBack::Refuse, OnFailure::Stay, Some(plan.id.clone())),

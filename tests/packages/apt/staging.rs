@@ -1,4 +1,5 @@
-//! Stages: made whole or not at all, cleaned up, never taken from under a transaction.
+//! Tests that staging is all or nothing, that old plans are cleaned up, and that a running
+//! transaction never loses its staged files.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
@@ -37,7 +38,7 @@ async fn an_archive_that_lost_a_file_fails_staging_and_leaves_nothing() {
 async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
     let (archive, system) = updated();
     let plan = plan(&system).await;
-    // The same size, other content.
+    // Change the file's content but not its size.
     let deb = archive.path().join("alpha_1.1_all.deb");
     let bytes = fs::read(&deb).unwrap();
     fs::write(&deb, bytes.iter().map(|byte| byte ^ 1).collect::<Vec<_>>()).unwrap();
@@ -84,7 +85,7 @@ async fn staging_removes_older_plans_but_not_one_that_is_being_applied() {
     assert_eq!(staged_plans(layout), both);
     assert_ne!(first.id, second.id);
 
-    // It has ended, and once it is confirmed it goes.
+    // Once its transaction has finished and is confirmed, the next staging removes the second plan.
     assert_eq!(
         transact(layout, &second.id, Way::There, Duration::ZERO).await.unwrap(),
         Outcome::Complete
@@ -103,14 +104,14 @@ async fn staging_twice_is_the_same_as_once_and_a_plan_under_way_is_not_touched()
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let before = inode(&deb);
     stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
-    assert_eq!(inode(&deb), before, "a good stage was downloaded again");
+    assert_eq!(inode(&deb), before, "an intact staged package was downloaded again");
 
     plans::count_attempts(layout, &plan.id, Way::There, 1).unwrap();
     stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
     assert_eq!(
         plans::attempts(layout, &plan.id, Way::There).unwrap(),
         1,
-        "the attempt was forgotten"
+        "staging reset the attempt count"
     );
     fs::remove_file(&deb).unwrap();
     let error = stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();

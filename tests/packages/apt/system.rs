@@ -1,4 +1,5 @@
-//! A small Debian system in a directory: real apt and dpkg work on it, the host is left alone.
+//! Test fixture: a minimal Debian system in a directory. Real apt and dpkg work on it without
+//! touching the host.
 
 use std::{
     collections::BTreeMap,
@@ -18,13 +19,13 @@ pub struct System {
 }
 
 impl System {
-    /// An empty system that trusts an archive, with nothing installed but a shell for maintainer
+    /// Creates a system that trusts `archive`. Nothing is installed except a shell for maintainer
     /// scripts.
     pub fn new(archive: &Archive) -> Self {
         Self::at(open_dir(), archive)
     }
 
-    /// The same in `root` of a directory, whatever that is mounted from.
+    /// Creates an empty system in the subdirectory `root` of `dir`, which may be a mount point.
     pub fn at(dir: TempDir, archive: &Archive) -> Self {
         let (root, state) = (dir.path().join("root"), dir.path().join("state"));
         fs::create_dir_all(&state).unwrap();
@@ -35,7 +36,7 @@ impl System {
         Self { dir, layout }
     }
 
-    /// With the newest versions of these packages installed, and what they need.
+    /// Creates a system with the newest versions of `packages` and their dependencies installed.
     pub fn with(archive: &Archive, packages: &[&str]) -> Self {
         let system = Self::new(archive);
         system.apt(&["update"]);
@@ -43,14 +44,14 @@ impl System {
         system
     }
 
-    /// Gives maintainer scripts these programs of the host's `/usr/bin`.
+    /// Copies programs from the host's `/usr/bin` into the system, for use by maintainer scripts.
     pub fn add_programs(&self, names: &[&str]) {
         for name in names {
             copy_program(&self.root(), &format!("/usr/bin/{name}"));
         }
     }
 
-    /// Lets it trust another archive, too.
+    /// Adds `archive` as another apt source and trusts its key.
     pub fn add(&self, name: &str, archive: &Archive) {
         let root = self.root();
         let list = root.join(format!("etc/apt/sources.list.d/{name}.list"));
@@ -59,7 +60,7 @@ impl System {
         fs::write(key, archive.key()).unwrap();
     }
 
-    /// The same system with its state in another directory.
+    /// Returns a layout for this system that keeps the executor's state in the directory `state`.
     pub fn state_at(&self, state: &Path) -> Layout {
         Layout::rooted(state, &self.root(), &self.root().join("etc/apt.conf"))
     }
@@ -78,18 +79,18 @@ impl System {
         fs::read_to_string(self.root().join(path)).unwrap()
     }
 
-    /// The admin runs apt-get.
+    /// Runs `apt-get` on this system, as an administrator would.
     pub fn apt(&self, arguments: &[&str]) -> String {
         run(self.program("apt-get").args(["-qq", "-y"]).args(arguments))
     }
 
-    /// The admin runs apt-mark.
+    /// Runs `apt-mark` on this system and returns its output lines.
     pub fn mark(&self, arguments: &[&str]) -> Vec<String> {
         let text = run(self.program("apt-mark").args(arguments));
         text.lines().map(str::to_owned).collect()
     }
 
-    /// A program of the packaging system, on this system.
+    /// Returns a command for an apt or dpkg tool, set up to use this system's apt configuration.
     pub fn program(&self, name: &str) -> Command {
         let mut command = Command::new(name);
         command
@@ -105,7 +106,7 @@ impl System {
         command
     }
 
-    /// `ii 1.1`, `iF 1.1`, … of each package.
+    /// Maps each package name to its dpkg status and version, such as `ii 1.1` or `iF 1.1`.
     pub fn versions(&self) -> BTreeMap<String, String> {
         let format = "${Package} ${db:Status-Abbrev}${Version}\n";
         let admin = format!("--admindir={}", self.root().join("var/lib/dpkg").display());
@@ -143,7 +144,8 @@ fn skeleton(root: &Path) {
     copy_program(root, "/bin/sh");
 }
 
-/// Copies a program with its libraries: dpkg runs maintainer scripts with the system as their root.
+/// Copies a program and its libraries into `root`, because dpkg runs maintainer scripts in a
+/// chroot.
 fn copy_program(root: &Path, program: &str) {
     let libraries = run(Command::new("ldd").arg(program));
     let words = libraries.split_whitespace().filter(|word| word.starts_with('/'));
@@ -154,8 +156,9 @@ fn copy_program(root: &Path, program: &str) {
     }
 }
 
-/// What an admin may have configured, besides where the system is. apt walks its whole hash table
-/// in each call, and the usual size is for a whole distribution.
+/// Writes the system's `apt.conf`, with its location and typical admin options, and returns the
+/// path. The hash table is made small because apt walks all of it on every call, and the default
+/// size suits a whole distribution.
 fn config(root: &Path) -> PathBuf {
     let path = root.join("etc/apt.conf");
     let solver = env::var("LOCKKEEPER_APT_SOLVER").map(|name| format!("APT::Solver \"{name}\";\n"));

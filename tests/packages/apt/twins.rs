@@ -1,4 +1,5 @@
-//! One version in two archives, of which one is not wanted.
+//! Tests a package version that exists in two archives, only one of which `packages.origins`
+//! allows.
 
 use std::fs;
 
@@ -16,8 +17,9 @@ fn says(origin: &str) -> [(&str, &str); 3] {
     [("Origin", origin), ("Label", origin), ("Suite", "stable")]
 }
 
-/// What a check finds where only Debian's archive is wanted, and a vendor's has the same version in
-/// another file; by the order of the sources. With the index of Debian's.
+/// Runs a check that allows only Debian's archive, while a vendor's archive has `duplicate`, a
+/// different file with the same version. `vendor_first` sets the order of the sources. Returns the
+/// report and Debian's package index.
 async fn found(twin: &Package, vendor_first: bool) -> (CheckReport, String) {
     let debian = Archive::that_says(&says("Debian"), &[Package::new("own", "1.0")]);
     let system = System::with(&debian, &["own"]);
@@ -38,18 +40,18 @@ async fn found(twin: &Package, vendor_first: bool) -> (CheckReport, String) {
 #[tokio::test]
 async fn a_file_comes_from_a_wanted_archive_though_another_has_the_same_version() {
     for twin in [
-        // apt counts it as another version, by its dependencies.
+        // The dependencies differ, so apt treats this duplicate as a separate version.
         Package::new("own", "1.1").field("Conflicts", "x"),
         Package::new("own", "1.1").file("usr/share/more", b"more"),
-        // Not even its size tells it apart.
+        // This duplicate even has the same size as Debian's file.
         Package::new("own", "1.1").file("usr/share/own/version", b"bad"),
     ] {
         let (report, index) = found(&twin, false).await;
-        let plan = report.plan.expect("Debian's");
+        let plan = report.plan.expect("a plan with Debian's package");
         assert!(index.contains(&plan.packages[0].sha256), "{plan:?}");
 
         let (report, _) = found(&twin, true).await;
-        assert_eq!(report.plan, None, "the vendor's would be taken");
+        assert_eq!(report.plan, None, "apt would download the vendor's file");
         let [kept] = &report.kept_back[..] else { panic!("{report:?}") };
         assert_eq!((kept.name.as_str(), kept.why.code.as_str()), ("own", "origin"));
         assert!(kept.why.text.contains("name its source before the others"), "{kept:?}");

@@ -1,5 +1,5 @@
-//! Archives as Ubuntu has them: what is in the security archive is in the one for updates, too, byte for
-//! byte, and that one's source is named first.
+//! Tests Ubuntu's archive layout: each file in the security archive is also in the updates archive,
+//! byte for byte, and the updates source is listed first.
 
 use std::fs;
 
@@ -28,7 +28,8 @@ struct Ubuntu {
 }
 
 impl Ubuntu {
-    /// `fixed` has an update in both archives, `better` in one.
+    /// Installs `fixed` and `better`, with updates for both in the updates archive. The security
+    /// archive starts empty.
     fn new() -> Self {
         let old = ["fixed", "better"].map(|name| Package::new(name, "1.0"));
         let release = archive("noble", &old);
@@ -59,7 +60,8 @@ async fn every_security_update_is_taken_though_another_archive_has_the_same_file
     let file = "fixed_1.1_all.deb";
     fs::copy(ubuntu.updates.path().join(file), ubuntu.security.path().join(file)).unwrap();
     ubuntu.security.index(&[]);
-    // As `rebootctl migrate unattended-upgrades` writes Ubuntu's own settings.
+    // The patterns that `rebootctl migrate unattended-upgrades` writes for Ubuntu's default
+    // settings.
     let migrated = ["o=${distro_id},a=${codename}", "o=${distro_id},a=${codename}-security"];
     let migrated = Origins::Patterns(migrated.map(str::to_owned).into());
     for origins in [Origins::Security, migrated.clone()] {
@@ -70,7 +72,7 @@ async fn every_security_update_is_taken_though_another_archive_has_the_same_file
             report.kept_back.iter().map(|kept| (&*kept.name, kept.why.code.as_str())).collect();
         assert_eq!(kept, [("better", "origin")]);
     }
-    // Other bytes under the same version are not what was wanted.
+    // If the two archives have different files for the same version, the update is kept back.
     Package::new("fixed", "1.1")
         .file("usr/share/fixed/version", b"9.9")
         .build(ubuntu.security.path());

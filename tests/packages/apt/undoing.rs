@@ -1,4 +1,5 @@
-//! The rollback: from every state a plan can leave behind to exactly what was there before.
+//! Tests that a rollback restores exactly the previous packages, from every state that a plan can
+//! leave behind.
 
 use std::{
     fs,
@@ -21,7 +22,8 @@ use super::{
     undo, updated,
 };
 
-/// How each package would come back: `alpha repacked`, `delta remove`, …
+/// Returns the rollback method of each package in a plan, such as `alpha repacked` or `delta
+/// remove`.
 fn ways(layout: &Layout, id: &PlanId) -> Vec<String> {
     let back = plans::way_back(layout, id).unwrap().unwrap();
     let word = |how: &How| match how {
@@ -33,7 +35,8 @@ fn ways(layout: &Layout, id: &PlanId) -> Vec<String> {
     back.packages.iter().map(|p| format!("{} {}", p.name, word(&p.how))).collect()
 }
 
-/// Everything dpkg and apt know of the packages.
+/// Returns the status and version of each package, and the names of the automatically installed
+/// packages.
 fn known(system: &System) -> (Vec<(String, String)>, Vec<String>) {
     (system.versions().into_iter().collect(), system.mark(&["showauto"]))
 }
@@ -57,7 +60,7 @@ async fn an_applied_plan_is_undone_to_the_exact_set_from_before_without_archive(
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(known(&system), before);
     assert_eq!(system.read("usr/share/beta/version"), "1:1.0");
-    // Asked again, it answers the same.
+    // Repeating a finished rollback returns the stored result.
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
 }
 
@@ -66,7 +69,7 @@ async fn every_maintainer_script_that_fails_is_survived() {
     for (script, body) in [
         ("preinst", "exit 1"),
         ("postinst", "exit 1"),
-        // Fails when it is replaced again, by whatever version.
+        // prerm and postrm fail when the package is next replaced, by any version.
         ("prerm", "exit 1"),
         ("postrm", "exit 1"),
     ] {
@@ -74,7 +77,8 @@ async fn every_maintainer_script_that_fails_is_survived() {
         let system = System::with(&archive, &["bad", "good"]);
         let before = known(&system);
         let bad = Package::new("bad", "1.1").script(script, body);
-        // A failing prerm or postrm shows only in the rollback.
+        // A failing prerm or postrm shows only in the rollback, so a failing postinst is added to
+        // fail the update.
         let also = if script.ends_with("inst") { "true" } else { "exit 1" };
         let bad = if script == "postinst" { bad } else { bad.script("postinst", also) };
         archive.publish(&[bad, Package::new("good", "1.1").field("Depends", "bad (>= 1.1)")]);
@@ -125,7 +129,8 @@ async fn a_damaged_way_back_is_refused_with_nothing_changed_and_secured_anew_by_
     assert_eq!(known(&system), before);
 }
 
-/// dpkg has lost the list of alpha's files, so alpha cannot be rebuilt.
+/// Returns a system on which alpha cannot be repacked for a rollback, because dpkg has lost its
+/// file list.
 pub fn without_way_back() -> (Archive, System) {
     let archive = Archive::with(&[Package::new("alpha", "1.0"), Package::new("beta", "1.0")]);
     let system = System::with(&archive, &["alpha", "beta"]);
@@ -160,7 +165,7 @@ async fn a_plan_without_a_way_back_is_not_staged_where_such_plans_are_not_wanted
     assert!(!text.contains("beta"), "{text}");
     assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
 
-    // One that was staged while they were allowed is not taken for good.
+    // A plan that was staged under `Allow` is unstaged once the policy is `Refuse`.
     stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
     let error = stage(&system.layout, &plan.id, WithoutWayBack::Refuse).await.unwrap_err();
     assert_eq!(error.kind(), "no-way-back");
@@ -200,7 +205,7 @@ async fn a_newer_stage_does_not_take_the_way_back_of_what_is_not_confirmed() {
     assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
     assert_eq!(known(&system), before);
 
-    // Once confirmed, it makes way.
+    // Once the plan is confirmed, the next staging removes it.
     lockkeeper_executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
     staged(&system).await;
     assert!(!system.layout.plan(&plan.id).exists());
@@ -221,7 +226,7 @@ async fn only_root_can_read_saved_packages_also_those_of_an_earlier_version() {
     };
     assert!(!user_can_read());
 
-    // As version 0.1 left it.
+    // lockkeeper 0.1 left the saved packages world-readable.
     fs::set_permissions(&saved, fs::Permissions::from_mode(0o755)).unwrap();
     assert!(user_can_read());
     plans::protect_saved_packages(&system.layout).unwrap();
@@ -239,7 +244,7 @@ async fn a_rollback_runs_no_purge_script_whatever_apt_or_an_earlier_version_asks
     let tools = Package::new("tools", "1.0").script("postrm", "[ $1 != purge ] || : > /database");
     archive.publish(&[Package::new("alpha", "1.1").field("Depends", "tools"), tools]);
     let plan = staged(&system).await;
-    // As version 0.1 staged it.
+    // lockkeeper 0.1 staged rollbacks that purge new packages.
     let mut saved = plans::way_back(&system.layout, &plan.id).unwrap().unwrap();
     saved.packages[1].how = How::Remove { purge: true };
     plans::set_way_back(&system.layout, &plan.id, &saved).unwrap();

@@ -1,4 +1,4 @@
-//! Somebody upgrades the system to the next release of its distribution, step by step.
+//! Tests update checks at each step of a manual upgrade to the next Debian release.
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::CheckReport;
@@ -25,7 +25,8 @@ fn all(version: &str) -> [Package; 3] {
     ["base", "lib", "own"].map(|name| Package::new(name, version))
 }
 
-/// What is planned, and the sentence of what is too new.
+/// Returns the planned changes, and the reason given for the first package that is kept back
+/// because it belongs to a newer Debian release.
 async fn found(system: &System, origins: Origins) -> (Vec<String>, String) {
     let report = check_by(&system.layout, |packages| packages.origins = origins).await.unwrap();
     let CheckReport { plan, kept_back, .. } = report;
@@ -40,9 +41,9 @@ async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
     let system = System::with(&old, &["base", "lib", "own"]);
     system.write("etc/os-release", BOOKWORM);
     old.publish(&[Package::new("base", "1.1")]);
-    assert_eq!(found(&system, Origins::All).await.0, ["base 1.0 1.1"], "as always");
+    assert_eq!(found(&system, Origins::All).await.0, ["base 1.0 1.1"], "a normal update before the upgrade");
 
-    // The sources are changed; the security archive of the old release is left in them.
+    // The admin switches the sources to trixie, but leaves bookworm's security archive among them.
     let new = archive("trixie", "13.0", &all("2.0"));
     let security = archive("bookworm-security", "12", &[Package::new("lib", "1.1")]);
     system.write("etc/apt/sources.list", "");
@@ -57,13 +58,14 @@ async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
             assert!(why.contains("`rebootctl allow trixie`"), "{why}");
         }
     }
-    // What only `full-upgrade` would take waits, too, and so does what is on hold.
+    // The new release is also reported for packages that a plain `upgrade` would skip, such as held
+    // ones.
     system.mark(&["hold", "base", "lib", "own"]);
     let (planned, why) = found(&system, Origins::All).await;
     assert!(planned.is_empty() && why.contains("trixie"), "{planned:?} {why}");
     system.mark(&["unhold", "base", "lib", "own"]);
 
-    // Half of it is not all.
+    // A partial upgrade does not count as finished.
     system.apt(&["update"]);
     system.apt(&["install", "base"]);
     assert_eq!(found(&system, Origins::All).await.0, ["lib 1.0 1.1"]);
@@ -81,7 +83,7 @@ async fn who_says_that_the_upgrade_is_done_has_the_rest_of_it() {
     let new = archive("trixie", "13.0", &all("2.0"));
     system.write("etc/apt/sources.list", "");
     system.add("new", &new);
-    // Nobody has looked before.
+    // This is the first check, so no earlier release has been recorded.
     let (planned, why) = found(&system, Origins::All).await;
     assert!(planned.is_empty() && why.contains("no longer bookworm"), "{planned:?} {why}");
     let layout = &system.layout;

@@ -1,5 +1,6 @@
-//! A system that is configured for the CPU variant `amd64v3`. apt before 3.1 ignores the setting
-//! and takes the plain builds; `make test-next` runs these tests with an apt that knows variants.
+//! Tests a system that is configured for the CPU variant `amd64v3`. apt before 3.1 ignores the
+//! setting and installs the plain builds; `make test-next` runs these tests with an apt that
+//! supports variants.
 
 use std::{fs, process::Command};
 
@@ -18,7 +19,7 @@ use super::{
     undo,
 };
 
-/// The build that this apt takes once the variant is enabled.
+/// Returns the build that the host's apt installs once the variant is enabled.
 pub fn preferred_build() -> &'static str {
     let version = run(Command::new("apt-get").arg("--version"));
     let version = version.split_whitespace().nth(1).unwrap();
@@ -34,7 +35,7 @@ pub fn enable_variant(system: &System) {
     system.write("etc/apt/apt.conf.d/variants", &config);
 }
 
-/// A system, and an archive that has each package in both builds.
+/// A test system, and an archive that has an `amd64` and an `amd64v3` build of each package.
 struct Lab {
     system: System,
     archive: TempDir,
@@ -44,7 +45,8 @@ struct Lab {
 }
 
 impl Lab {
-    /// `plain` was installed before the variant was enabled, and `fast` afterwards.
+    /// Installs the package `plain` before enabling the CPU variant, and the package `fast`
+    /// afterwards.
     fn new(architectures: &'static str) -> Self {
         let empty = Archive::with(&[]);
         let lab =
@@ -86,7 +88,7 @@ impl Lab {
         fs::write(release, fields + &ftparchive(&["release", "dists/stable"])).unwrap();
     }
 
-    /// Version and build of `fast` and of `plain`, by their files.
+    /// Returns the installed version and build of `fast` and `plain`, read from their files.
     fn installed(&self) -> [String; 2] {
         let read = |name: &str, file: &str| self.system.read(&format!("usr/share/{name}/{file}"));
         ["fast", "plain"].map(|name| format!("{} {}", read(name, "version"), read(name, "build")))

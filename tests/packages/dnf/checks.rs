@@ -1,4 +1,5 @@
-//! What a check proposes, and what it keeps back for which reason.
+//! Tests which updates a check with dnf selects, and the reasons it gives for keeping the others
+//! back.
 
 use lockkeeper_config::settings::{NewDependencies, Removals};
 use lockkeeper_core::packages::{
@@ -15,7 +16,7 @@ use super::{
     system::System,
 };
 
-/// `brk 2-1: unmet`
+/// Formats each kept-back package as `name version: reason-code`.
 fn kept(kept_back: &[KeptBack]) -> Vec<String> {
     kept_back
         .iter()

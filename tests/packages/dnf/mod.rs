@@ -1,7 +1,8 @@
-//! Check, stage, apply and undo with real dnf and rpm, on a small system in a directory, from a signed
-//! repository. Needs root, and dnf, dnf-plugins-core, rpm, createrepo-c, gnupg.
+//! Tests checking, staging, installing and rolling back with real dnf and rpm, on a minimal system
+//! in a directory that uses a signed repository. Needs root, dnf, dnf-plugins-core, rpm,
+//! createrepo-c and gnupg.
 
-// The tests run the real tools, as an admin would; a helper that cannot go on ends its test.
+// The tests spawn the real package tools, and helpers fail a test by panicking.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)]
 
 mod checks;
@@ -31,7 +32,7 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(out.stdout).unwrap()
 }
 
-/// In memory where that is possible.
+/// Creates a world-readable temporary directory, on tmpfs if possible.
 fn open_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -52,7 +53,7 @@ async fn undo(system: &System, id: &PlanId) -> Outcome {
     attempt(system, id, Way::Back).await
 }
 
-/// As the transient unit does it, after the attempt has been counted.
+/// Counts an attempt and runs the transaction, as the executor and its transient unit do.
 async fn attempt(system: &System, id: &PlanId, way: Way) -> Outcome {
     let layout = &system.layout;
     let before = plans::attempts(layout, id, way).unwrap();
@@ -64,7 +65,7 @@ fn names<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// `alpha 1-1 > 2-1` of each package of a plan.
+/// Formats each package of a plan like `alpha 1-1 > 2-1`.
 fn changes(plan: &Plan) -> Vec<String> {
     let change = |p: &lockkeeper_core::packages::plan::PackageChange| {
         format!("{} {} > {}", p.name, p.from.as_deref().unwrap_or("-"), p.to)

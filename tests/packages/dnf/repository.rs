@@ -1,4 +1,4 @@
-//! A repository of signed rpm packages, made with the real tools.
+//! Test fixtures: signed rpm packages and a repository of them, built with the real tools.
 
 use std::{
     fmt::Write as _,
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{open_dir, run};
 
-/// A package with one file, `/usr/share/NAME/VERSION`.
+/// Builder for a test rpm. By default the package contains one file, `/usr/share/NAME/VERSION`.
 #[derive(Clone)]
 pub struct Package {
     name: String,
@@ -28,19 +28,20 @@ impl Package {
         Self { name, version, header: String::new(), body: String::new(), files: 0, signed: true }
     }
 
-    /// A line of its header: `Requires: alpha`.
+    /// Adds a line such as `Requires: alpha` to the spec file's header.
     pub fn tag(mut self, line: &str) -> Self {
         let _ = writeln!(self.header, "{line}");
         self
     }
 
-    /// A scriptlet in Lua, which needs no shell: `%post`.
+    /// Adds a scriptlet such as `%post`. It is written in Lua, so the test system needs no shell.
     pub fn script(mut self, when: &str, lua: &str) -> Self {
         let _ = writeln!(self.body, "{when} -p <lua>\n{lua}");
         self
     }
 
-    /// With so many files of some size that are the same in each version, but for what is in them.
+    /// Adds `count` files of 64 KiB. Their names are the same in every version, but their content
+    /// differs.
     pub fn files(mut self, count: u32) -> Self {
         self.files = count;
         self
@@ -69,7 +70,7 @@ impl Package {
         )
     }
 
-    /// Builds it, with its sources beside it; answers with its file.
+    /// Writes the spec file to `dir`, builds the rpm there, and returns its path.
     fn build(&self, folder: &Path) -> PathBuf {
         let top = folder.join("build");
         fs::create_dir_all(&top).unwrap();
@@ -107,13 +108,13 @@ impl Repository {
         gpg
     }
 
-    /// These packages, and no others.
+    /// Replaces the repository's contents with `packages`.
     pub fn publish(&self, packages: &[Package]) {
         fs::remove_dir_all(self.tree()).ok();
         self.add(packages);
     }
 
-    /// These packages, beside those that are there.
+    /// Adds `packages` to the repository and keeps the existing ones.
     pub fn add(&self, packages: &[Package]) {
         fs::create_dir_all(self.tree()).unwrap();
         let work = open_dir();
@@ -130,7 +131,7 @@ impl Repository {
         run(Command::new("createrepo_c").arg("--quiet").arg(self.tree()));
     }
 
-    /// Says of a package's version that it fixes a security problem.
+    /// Publishes a security advisory for one version of a package.
     pub fn advise(&self, name: &str, version: &str) {
         let file = format!("{name}-{version}-1.noarch.rpm");
         let text = format!(

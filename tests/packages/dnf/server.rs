@@ -1,4 +1,4 @@
-//! A folder served over HTTP on the loopback.
+//! Test fixture: a minimal HTTP server that serves a directory on the loopback interface.
 
 use std::{
     fs,
@@ -29,7 +29,7 @@ impl Server {
                 if stopped.load(Ordering::Relaxed) {
                     return;
                 }
-                // Who hangs up has what it wanted.
+                // Ignore I/O errors: a client may disconnect once it has what it needs.
                 let _ = answer(&folder, &stream.unwrap());
             }
         };

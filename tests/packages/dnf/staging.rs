@@ -1,4 +1,4 @@
-//! The stage: exact files with good signatures, or nothing.
+//! Tests that staging with dnf yields exactly the planned files with valid signatures, or nothing.
 
 use std::{fs, time::Duration};
 
@@ -63,7 +63,8 @@ async fn a_package_that_no_trusted_key_has_signed_is_not_staged() {
     let repository = Repository::with(&[Package::new("alpha", "1")]);
     let system = System::with(&repository, &["alpha"]);
     for other in [Package::new("alpha", "2").unsigned(), Package::new("alpha", "2")] {
-        // The second is signed by a key that nobody has imported.
+        // The first package is unsigned, and the second is signed by a key that the system has not
+        // imported.
         let stranger = Repository::with(&[other]);
         let address = format!("file://{}", stranger.tree().display());
         let text = format!("[stranger]\nname=stranger\nbaseurl={address}\ngpgcheck=0\n");
@@ -143,7 +144,7 @@ async fn an_earlier_version_that_no_repository_has_comes_from_dnfs_cache_if_it_i
     let first = ["alpha", "beta"].map(|name| Package::new(name, "1"));
     let repository = Repository::with(&first);
     let system = System::configured(&repository, &["alpha", "beta"], "keepcache=1\n");
-    // What lies on the same machine dnf does not keep.
+    // Serve over HTTP, because dnf does not cache packages from a local repository.
     let server = Server::of(repository.tree());
     system.source("lab", &server.address());
     system.dnf(&["reinstall", "alpha", "beta"]);
@@ -156,7 +157,8 @@ async fn an_earlier_version_that_no_repository_has_comes_from_dnfs_cache_if_it_i
     let (alpha, beta) = (cached("alpha-1-1.noarch.rpm"), cached("beta-1-1.noarch.rpm"));
     repository.publish(&["alpha", "beta"].map(|name| Package::new(name, "2")));
     let good = fs::read(&beta).unwrap();
-    // Another package is no rollback to this one, whatever it is called.
+    // A cached file with the right name but another package inside must not be used for the
+    // rollback.
     fs::copy(&alpha, &beta).unwrap();
     let plan = staged(&system).await;
     let missing = describe(&system.layout, &plan.id).await.unwrap().without_way_back;

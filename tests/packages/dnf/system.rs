@@ -1,4 +1,5 @@
-//! A small rpm system in a directory: real dnf and rpm work on it, the host is left alone.
+//! Test fixture: a minimal rpm-based system in a directory. Real dnf and rpm work on it without
+//! touching the host.
 
 use std::{
     collections::BTreeSet,
@@ -18,12 +19,12 @@ pub struct System {
 }
 
 impl System {
-    /// With these packages installed, as an admin asked for them.
+    /// Creates a system with `packages` installed and marked as user-installed.
     pub fn with(repository: &Repository, packages: &[&str]) -> Self {
         Self::configured(repository, packages, "")
     }
 
-    /// The same, with more in dnf.conf.
+    /// Creates a system with `packages` installed, and with the extra lines `conf` in `dnf.conf`.
     pub fn configured(repository: &Repository, packages: &[&str], conf: &str) -> Self {
         let dir = open_dir();
         let (root, state) = (dir.path().join("root"), dir.path().join("state"));
@@ -53,13 +54,13 @@ impl System {
         system
     }
 
-    /// Lets it trust a repository.
+    /// Adds a repository to the system and imports its signing key.
     pub fn add(&self, id: &str, repository: &Repository) {
         self.source(id, &format!("file://{}", repository.tree().display()));
         run(self.rpm("rpmkeys").arg("--import").arg(repository.key()));
     }
 
-    /// Where it gets that repository from.
+    /// Writes the `.repo` file that points the repository `id` at `address`.
     pub fn source(&self, id: &str, address: &str) {
         let text = format!("[{id}]\nname={id}\nbaseurl={address}\nenabled=1\n");
         self.write(&format!("etc/yum.repos.d/{id}.repo"), &text);
@@ -73,12 +74,12 @@ impl System {
         fs::write(parent(&self.root(), path), text).unwrap();
     }
 
-    /// The admin runs dnf.
+    /// Runs `dnf` on this system, as an administrator would.
     pub fn dnf(&self, arguments: &[&str]) -> String {
         run(self.program("dnf").args(["-q", "-y", "--refresh"]).args(arguments))
     }
 
-    /// A program of the packaging system, with the system's own configuration.
+    /// Returns a command for a dnf or rpm tool, set up to use this system's configuration.
     pub fn program(&self, name: &str) -> Command {
         let mut command = Command::new(name);
         command.env("RPM_CONFIGDIR", self.root().join("usr/lib/rpm")).env("LC_ALL", "C.UTF-8");
@@ -98,14 +99,14 @@ impl System {
         command
     }
 
-    /// `alpha-1-1` of everything that is installed.
+    /// Returns all installed packages, formatted like `alpha-1-1`.
     pub fn packages(&self) -> BTreeSet<String> {
         let text = run(self.rpm("rpm").args(["-qa", "--qf", "%{NAME}-%{EVR}\n"]));
         let packages = text.lines().filter(|line| !line.starts_with("gpg-pubkey"));
         packages.map(str::to_owned).collect()
     }
 
-    /// `alpha user`, `beta dependency`: what each was installed for, as dnf says.
+    /// Returns dnf's install reason for each package, such as `alpha user` or `beta dependency`.
     pub fn reasons(&self) -> BTreeSet<String> {
         let query = ["--disablerepo=*", "repoquery", "--installed", "--qf", "%{name} %{reason}"];
         let text = run(self.program("dnf").arg("-q").args(query));
@@ -113,8 +114,9 @@ impl System {
     }
 }
 
-/// A folder with the host's plugins that lockkeeper and the tests use. Loading twenty more takes a
-/// third of each call, and one of them keeps copies of what is installed.
+/// Copies only the dnf plugins that lockkeeper and the tests need from the host, and returns their
+/// directory. Loading the other twenty takes a third of each dnf call, and one of them keeps copies
+/// of installed packages.
 fn plugins(root: &Path) -> PathBuf {
     let folder = root.join("usr/lib/dnf-plugins");
     for name in ["download.py", "versionlock.py"] {
@@ -124,6 +126,7 @@ fn plugins(root: &Path) -> PathBuf {
     folder
 }
 
+/// Joins `path` to `root`, creates its parent directories, and returns the joined path.
 fn parent(root: &Path, path: &str) -> PathBuf {
     let path = root.join(path);
     fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,4 +1,5 @@
-//! Transactions: exactly the staged set, there and back, whatever happens meanwhile.
+//! Tests that dnf transactions install and roll back exactly the staged packages, whatever happens
+//! in the meantime.
 
 use std::{
     collections::BTreeSet,
@@ -38,7 +39,8 @@ fn failed(outcome: Outcome) -> String {
     }
 }
 
-/// alpha 1 (a dependency of beta) and kernels; newer ones of both, and a new dependency, are there.
+/// Returns a system with beta, its dependency alpha, and a kernel. The repository offers a new
+/// kernel, and a new alpha that adds a dependency.
 fn updated() -> (Repository, System) {
     let repository = Repository::with(&[
         Package::new("alpha", "1"),
@@ -195,7 +197,7 @@ async fn a_failing_pre_scriptlet_leaves_its_package_and_finishes_the_rest() {
     assert_eq!(system.packages(), before);
 }
 
-/// A script of alpha 2 that goes on only when nothing holds it.
+/// A Lua scriptlet that blocks while `/hold` exists, and then appends to `/done`.
 const HELD: &str = "while posix.access(\"/hold\") do posix.sleep(1) end\n\
                     io.open(\"/done\", \"a\"):write(\"x\"):close()";
 
@@ -208,7 +210,8 @@ fn held() -> (Repository, System) {
     (repository, system)
 }
 
-/// Waits until both versions of alpha are there: the script is held.
+/// Waits until rpm lists both versions of alpha, which means that the transaction has reached the
+/// blocking scriptlet.
 async fn until_half_way(system: &System) {
     let deadline = clock::since_boot() + Duration::from_secs(60);
     let both = names(["alpha-1-1", "alpha-2-1"]);
@@ -218,7 +221,7 @@ async fn until_half_way(system: &System) {
     }
 }
 
-/// The transaction of a plan, as a process that can be killed.
+/// Starts dnf directly on a plan's staged rpms, so that the test can kill the transaction.
 fn begin(system: &System, plan: &Plan) -> Child {
     let rpms = system.layout.plan(&plan.id).join("rpms");
     let files = fs::read_dir(rpms).unwrap().map(|entry| entry.unwrap().path());
@@ -233,7 +236,7 @@ async fn a_transaction_cut_off_by_a_power_cut_is_finished_offline_at_the_second_
     let plan = staged(&system).await;
     drop(repository);
 
-    // The first attempt dies with the machine.
+    // Simulate a power cut during the first attempt.
     plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
     let mut dnf = begin(&system, &plan);
     until_half_way(&system).await;
@@ -245,7 +248,7 @@ async fn a_transaction_cut_off_by_a_power_cut_is_finished_offline_at_the_second_
     fs::remove_file(system.root().join("hold")).unwrap();
     assert_eq!(apply(&system, &plan.id).await, Outcome::Complete);
     assert_eq!(system.packages(), names(["alpha-2-1", "beta-2-1", "fresh-1-1"]));
-    assert!(system.root().join("done").exists(), "the script that was cut off has run");
+    assert!(system.root().join("done").exists(), "the interrupted scriptlet must run again");
     assert!(!system.root().join("usr/share/alpha/1").exists());
     run(system.rpm("rpm").args(["-V", "alpha", "beta", "fresh"]));
     run(&mut verify_database(&system));
@@ -306,7 +309,8 @@ async fn cut_off_at_any_point_the_plan_is_finished_or_undone_as_a_whole() {
         let before = system.packages();
         let plan = staged(&system).await;
         plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
-        // Four times while new versions come, and four times while old ones go.
+        // Kill dnf four times while it installs new versions, and four times while it erases old
+        // ones.
         let comes = cut % 4 < 2;
         let file = format!("usr/share/many{cut}/{}", if comes { "2" } else { "1" });
         let file = system.root().join(file);
@@ -333,7 +337,7 @@ async fn cut_off_at_any_point_the_plan_is_finished_or_undone_as_a_whole() {
         assert_eq!(left, "", "{cut}: {now:?}");
         run(&mut verify_database(&system));
     }
-    assert!(half_way >= PACKAGES / 2, "{half_way} cuts were in the middle of the transaction");
+    assert!(half_way >= PACKAGES / 2, "only {half_way} kills hit the middle of the transaction");
 }
 
 fn names_of<'a>(
@@ -354,7 +358,7 @@ async fn another_dnf_at_work_refuses_the_plan_and_is_named() {
     let mut dnf = dnf.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let deadline = clock::since_boot() + Duration::from_secs(60);
     while !system.packages().contains("slow-1-1") {
-        assert!(clock::since_boot() < deadline, "slow does not come");
+        assert!(clock::since_boot() < deadline, "timed out waiting for dnf to install the package slow");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let reason = refused(apply(&system, &plan.id).await);
@@ -381,7 +385,7 @@ async fn progress_is_told_while_the_transaction_runs() {
     assert!(told.percent < 100 && told.step.contains("alpha-2-1"), "{told:?}");
 }
 
-/// Kills the dnf that works on this system, and no other.
+/// Kills the dnf process that works on this test system, and no other.
 fn kill_dnf_of(system: &System) {
     let root = system.installroot();
     let mut killed = 0;
