@@ -1,4 +1,4 @@
-//! Readers of addresses: of servers, and of this machine.
+//! Parses and validates configuration values that are URLs, host names or `HOST:PORT` addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,7 +10,7 @@ use super::{
     value::{Complaint, parsed, texts},
 };
 
-/// `etcd.endpoints`
+/// Reads `etcd.endpoints`: at least one URL, either all `http` or all `https`.
 pub(super) fn endpoints(
     reader: &mut Reader<'_>,
     key: &str,
@@ -20,20 +20,20 @@ pub(super) fn endpoints(
     let bare = |url: &String| url.trim_end_matches('/').to_owned();
     let endpoints: Vec<String> = endpoints.iter().map(bare).collect();
     if endpoints.is_empty() {
-        let help = "name at least one, such as \"http://192.0.2.10:2379\"".to_owned();
+        let help = "list at least one, such as \"http://192.0.2.10:2379\"".to_owned();
         reader.complain(Kind::BadValue, key, node, "has no endpoint", help);
         return None;
     }
     if uses_tls(&endpoints) && !endpoints.iter().all(|url| url.starts_with("https://")) {
         let help =
-            "write all of them with https://, so that nothing goes over the network in clear";
+            "use https:// for all endpoints, so that no traffic is unencrypted";
         reader.complain(Kind::BadValue, key, node, "mixes http and https", help.to_owned());
         return None;
     }
     Some(endpoints)
 }
 
-/// A server's base URL: empty for none.
+/// Reads a server's base URL. An empty string means unset.
 pub(super) fn base_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     parsed(reader, key, node, |text| base("https://monitoring.example.com", text))
 }
@@ -46,20 +46,20 @@ fn base(example: &str, text: &str) -> Result<String, Complaint> {
         return Ok(String::new());
     }
     let Some(rest) = scheme.filter(|rest| !rest.is_empty() && !rest.starts_with('/')) else {
-        return Err((format!("{text:?} is not a URL of HTTP"), Some(form)));
+        return Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(form)));
     };
     if rest.contains(odd) || rest.contains(['?', '#', '@']) {
-        return Err((format!("{text:?} is more than a base URL"), Some(form)));
+        return Err((format!("{text:?} must not contain credentials, a query, a fragment or whitespace"), Some(form)));
     }
     Ok(text.to_owned())
 }
 
-/// One of `channel.urls`
+/// Validates one entry of `channel.urls`.
 pub(super) fn channel_url(text: &str) -> Result<(), Complaint> {
     let example = "https://www.example.com/channel";
     if text.is_empty() {
         let help = format!("write {example:?}, or [] for none");
-        return Err(("an address is empty".to_owned(), Some(help)));
+        return Err(("contains an empty URL".to_owned(), Some(help)));
     }
     let base = base(example, text)?;
     Url::parse(&base).map(drop).map_err(|error| {
@@ -67,7 +67,8 @@ pub(super) fn channel_url(text: &str) -> Result<(), Complaint> {
     })
 }
 
-/// `channel.graph_url`, `channel.omaha_url`: a whole address; empty for none.
+/// Returns a reader for a full URL (`channel.graph_url`, `channel.omaha_url`). An empty string
+/// means unset.
 pub(super) fn whole(
     example: &'static str,
 ) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<String> {
@@ -82,19 +83,19 @@ pub(super) fn whole(
     }
 }
 
-/// `fleet_lock.url`: empty for none.
+/// Reads `fleet_lock.url`. An empty string means unset.
 pub(super) fn lock_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     parsed(reader, key, node, |text| {
         let rest = &base("https://lock.example.com", text)?;
         if rest.trim_end_matches('/').ends_with("/v1") || rest.contains("/v1/") {
-            let help = "leave out /v1 and what follows: it is the protocol's own".to_owned();
+            let help = "remove /v1 and everything after it; lockkeeper appends the protocol's paths".to_owned();
             return Err((format!("{text:?} is not the base URL"), Some(help)));
         }
         Ok(text.to_owned())
     })
 }
 
-/// Whether any of these endpoints is reached by https.
+/// Returns whether any of the endpoints uses HTTPS.
 pub(super) fn uses_tls(endpoints: &[String]) -> bool {
     endpoints.iter().any(|url| url.starts_with("https://"))
 }
@@ -115,15 +116,15 @@ fn endpoint(text: &str) -> Result<(), Complaint> {
     if !port.bytes().all(|byte| byte.is_ascii_digit())
         || !port.parse().is_ok_and(|port: u16| port > 0)
     {
-        return Err((format!("{text:?} has no port from 1 to 65535 at its end"), form()));
+        return Err((format!("{text:?} does not end in a port from 1 to 65535"), form()));
     }
     if !is_host(host) {
-        return Err((format!("{text:?} has no good host name or address"), form()));
+        return Err((format!("{text:?} has an invalid host name or address"), form()));
     }
     Ok(())
 }
 
-/// `HOST:PORT`
+/// Returns whether `text` has the form `HOST:PORT`.
 pub(super) fn is_address(text: &str) -> bool {
     let parts = text.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
     parts.is_some_and(|(host, port)| {
@@ -145,8 +146,9 @@ fn is_host(host: &str) -> bool {
     })
 }
 
-/// `balancer.address`: an IP address or a host name, without a port; empty for none.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads `balancer.address`: an IP address or a host name, without a port. An empty string means
+/// unset.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn host(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
     parsed(reader, key, node, |text| {
         let plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
@@ -154,6 +156,6 @@ pub(super) fn host(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
             return Ok((!text.is_empty()).then(|| text.to_owned()));
         }
         let help = "write an IP address or a host name, without a port".to_owned();
-        Err((format!("{text:?} is no address"), Some(help)))
+        Err((format!("{text:?} is not a valid address"), Some(help)))
     })
 }

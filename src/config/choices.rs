@@ -1,35 +1,37 @@
-//! Settings that are one word of a few.
+//! Enums for settings whose value is one of a fixed set of keywords, such as `strategy`.
 
 use lockkeeper_core::reboot::{reboot_kind::Fast, stale::Mode};
 
-/// A setting that is one word of a few.
+/// A setting whose value is one of a fixed set of keywords.
 pub(super) trait Choice: Copy + 'static {
-    /// What a word is called that is none of them.
+    /// The name of the setting in the error for an unknown keyword, as in `unknown strategy "x"`.
     const WHAT: &'static str;
-    /// Every choice.
     const EVERY: &'static [Self];
 
-    /// Its word in configuration files.
+    /// Returns the keyword that selects this variant in configuration files.
     fn word(self) -> &'static str;
 }
 
-/// Each choice with its word, after what a word is called that is none of them.
+/// Defines keyword enums. Each entry gives the type name, its description for error messages, and
+/// its variants with their keywords.
 macro_rules! choices {
     ($(
-        $(#[$about:meta])*
-        $name:ident, $what:literal: { $($(#[$means:meta])* $choice:ident = $word:literal,)+ }
+        $(#[$enum_attr:meta])*
+        $name:ident, $description:literal: {
+            $($(#[$variant_attr:meta])* $choice:ident = $word:literal,)+
+        }
     )+) => {$(
-        $(#[$about])*
+        $(#[$enum_attr])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $name {
-            $($(#[$means])* $choice,)+
+            $($(#[$variant_attr])* $choice,)+
         }
 
         impl $name {
-            /// Every choice, in the order of the manual.
+            /// All variants, in the order of the manual.
             pub const ALL: [Self; [$($word),+].len()] = [$(Self::$choice,)+];
 
-            /// Its word in configuration files.
+            /// Returns the keyword that selects this variant in configuration files.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -38,11 +40,11 @@ macro_rules! choices {
             }
         }
 
-        impl Choice for $name {
-            const WHAT: &'static str = $what;
-            const EVERY: &'static [Self] = &Self::ALL;
+        impl KeywordSetting for $name {
+            const DESCRIPTION: &'static str = $description;
+            const VARIANTS: &'static [Self] = &Self::ALL;
 
-            fn word(self) -> &'static str {
+            fn keyword(self) -> &'static str {
                 self.name()
             }
         }
@@ -50,168 +52,163 @@ macro_rules! choices {
 }
 
 choices! {
-    /// How far lockkeeper goes with this machine.
+    /// Whether lockkeeper installs updates on this machine, and which lock coordinates them.
     #[derive(serde::Serialize, serde::Deserialize)]
     Strategy, "strategy": {
-        /// Check and stage; never touch the machine. The default.
+        /// Check for updates and stage them, but never install or reboot. The default.
         Off = "off",
-        /// Apply and reboot, one machine on its own (the lock is a local file).
+        /// Install and reboot without coordinating with other machines (the lock is a local file).
         Reboot = "reboot",
-        /// Apply and reboot under a slot of the group in etcd.
+        /// Install and reboot while holding one of the group's lock slots in etcd.
         EtcdLock = "etcd-lock",
-        /// Apply and reboot under a slot that a FleetLock server gives.
+        /// Install and reboot while holding a lock slot from a FleetLock server.
         FleetLock = "fleet-lock",
     }
 
-    /// What a waiter does about a holder that needs longer than it expected to.
+    /// How a waiting node treats a node that has held its lock slot for longer than expected.
     #[derive(serde::Serialize, serde::Deserialize)]
     #[serde(rename_all = "kebab-case")]
-    OnOverdue, "answer to an overdue holder": {
-        /// Waits until it is back, or an admin unlocks it. The default.
+    OnOverdue, "overdue policy": {
+        /// Wait until the overdue node releases its slot or an admin unlocks it. The default.
         Wait = "wait",
-        /// Goes on without it: that many nodes more may be down at once.
+        /// Stop counting the overdue node, so that more than `max` nodes may be down at once.
         Quarantine = "quarantine",
     }
 
-    /// What logged-in users mean to a cycle.
-    Users, "answer to logged-in users": {
-        /// They are told, and have a while. The default.
+    /// How logged-in users affect an update cycle.
+    Users, "logged-in users policy": {
+        /// Warn logged-in users, and give them time before the machine is disrupted. The default.
         Warn = "warn",
-        /// Nothing is begun while somebody is logged in.
+        /// Do not start a cycle while any user is logged in.
         Wait = "wait",
-        /// Nothing.
+        /// Neither warn logged-in users nor wait for them.
         Ignore = "ignore",
     }
 
-    /// What systemd's own verdict on a boot counts for.
-    BootComplete, "answer to boot-complete.target": {
-        /// It is not looked at. The default.
+    /// Whether systemd's `boot-complete.target` is part of the health check.
+    BootComplete, "boot-complete policy": {
+        /// Do not check `boot-complete.target`. The default.
         Ignore = "ignore",
-        /// A node on which boot-complete.target is not reached is not healthy.
+        /// The node is healthy only once `boot-complete.target` is reached.
         Require = "require",
     }
 
-    /// What becomes of packages that an update would newly install.
-    NewDependencies, "answer to new dependencies": {
-        /// They are installed. The default.
+    /// Whether an update may install packages that are not installed yet.
+    NewDependencies, "new-dependency policy": {
+        /// Install new dependencies. The default.
         Allow = "allow",
-        /// What needs them is kept back.
+        /// Keep back updates that need new dependencies.
         Refuse = "refuse",
     }
 
-    /// What becomes of downloads over a metered connection.
-    Metered, "answer to a metered connection": {
-        /// They are made. The default.
+    /// Whether to download over a metered connection.
+    Metered, "metered-connection policy": {
+        /// Download even if the connection is metered. The default.
         Go = "go",
-        /// They wait for another connection.
+        /// Postpone downloads until the connection is not metered.
         Wait = "wait",
     }
 
-    /// What running on battery means to a cycle.
-    Battery, "answer to running on battery": {
-        /// Nothing. The default.
+    /// Whether running on battery blocks an update cycle.
+    Battery, "battery policy": {
+        /// Start cycles regardless of the power source. The default.
         Ignore = "ignore",
-        /// Nothing is begun while the machine does.
+        /// Do not start a cycle while the machine runs on battery.
         Wait = "wait",
     }
 
-    /// What becomes of updates that would have an installed package removed.
-    Removals, "answer to removals": {
-        /// They are kept back. The default.
+    /// Whether an update may remove installed packages.
+    Removals, "removal policy": {
+        /// Keep back updates that would remove a package. The default.
         Refuse = "refuse",
-        /// They are taken, unless the machine cannot do without that package.
+        /// Allow removals, except of packages that are essential to the machine.
         Allow = "allow",
     }
 
-    /// What becomes of updates that an archive gives to some machines first.
-    Phased, "answer to phased updates": {
-        /// They are taken when this machine's turn comes, as apt tells it. The default.
+    /// How to treat phased updates, which an archive rolls out to a fraction of machines at a time.
+    Phased, "phased-update policy": {
+        /// Install a phased update only once apt includes this machine in the rollout. The default.
         Respect = "respect",
-        /// They are taken at once.
+        /// Install phased updates immediately.
         Ignore = "ignore",
     }
 
     /// When staged packages are installed.
-    ApplyMode, "way to install updates": {
-        /// While the services run; a reboot follows only if it is needed. The default.
+    ApplyMode, "installation mode": {
+        /// Install while services are running, and reboot only if needed. The default.
         Online = "online",
-        /// In a boot made for that, before any service starts: systemd.offline-updates(7).
+        /// Install during a dedicated boot, before any service starts: systemd.offline-updates(7).
         Offline = "offline",
     }
 
-    /// What becomes of a node whose update failed.
-    OnFailure, "answer to a failed update": {
-        /// It goes back to the packages from before. The default.
+    /// The action to take on a node after its update has failed.
+    OnFailure, "failure policy": {
+        /// Roll back to the previous package versions. The default.
         RollBack = "roll-back",
-        /// It stays as it is until an admin fixes it.
+        /// Leave the node as it is until an admin repairs it.
         Stay = "stay",
     }
 
-    /// What becomes of a plan that could not be undone.
-    WithoutWayBack, "answer to a plan without a rollback": {
-        /// It is staged and applied all the same. The default.
+    /// Whether to accept an update plan that could not be rolled back.
+    WithoutWayBack, "no-rollback policy": {
+        /// Stage and install the plan even without a rollback. The default.
         Allow = "allow",
-        /// Staging fails, and names the packages.
+        /// Fail staging, with an error that lists the packages that could not be rolled back.
         Refuse = "refuse",
     }
 
-    /// What becomes of kernels that nobody needs any more.
-    OldKernels, "answer to old kernels": {
-        /// They are removed once an update is confirmed. The default.
+    /// Whether to remove kernels that are no longer needed.
+    OldKernels, "old-kernel policy": {
+        /// Remove unneeded kernels once an update is confirmed. The default.
         Remove = "remove",
-        /// They stay.
+        /// Leave old kernels installed.
         Keep = "keep",
     }
 
-    /// Whether a snapshot of the root file system is the rollback of a plan.
-    Snapshot, "kind of snapshot": {
-        /// It is not; the packages from before are. The default.
+    /// The kind of root file system snapshot, if any, that is used to roll back an update.
+    Snapshot, "snapshot type": {
+        /// Take no snapshot, and roll back by reinstalling the previous packages. The default.
         Off = "off",
-        /// The root is a btrfs subvolume, of which one is taken before each plan.
+        /// Snapshot the root btrfs subvolume before each update.
         Btrfs = "btrfs",
-        /// The root is a thin volume of LVM, of which one is taken before each plan.
+        /// Snapshot the root LVM thin volume before each update.
         LvmThin = "lvm-thin",
-        /// The root is a file system of ZFS, of which one is taken before each plan.
+        /// Snapshot the root ZFS file system before each update.
         Zfs = "zfs",
     }
 
-    /// What a webhook's body looks like.
-    WebhookFormat, "format of a webhook": {
-        /// lockkeeper's own document. The default.
+    /// The format of a webhook's request body.
+    WebhookFormat, "webhook format": {
+        /// lockkeeper's own JSON format. The default.
         Json = "json",
-        /// For Slack.
         Slack = "slack",
-        /// For Mattermost.
         Mattermost = "mattermost",
-        /// For a workflow in Teams.
+        /// The format for a Microsoft Teams workflow.
         Teams = "teams",
-        /// For Discord.
         Discord = "discord",
-        /// For ntfy.
         Ntfy = "ntfy",
     }
 
-    /// How often a digest is sent.
-    Digest, "interval of the digest": {
-        /// Every day. The default.
+    /// How often the digest (a periodic summary notification) is sent.
+    Digest, "digest interval": {
+        /// Send the digest every day. The default.
         Daily = "daily",
-        /// On Mondays.
+        /// Send the digest on Mondays.
         Weekly = "weekly",
-        /// Never.
         Off = "off",
     }
 
-    /// What becomes of a stopped container that its engine has started again.
-    Resurrected, "answer to resurrected containers": {
-        /// The journal says so. The default.
+    /// How to treat a container that had been stopped, but that its engine has started again.
+    Resurrected, "resurrected-container policy": {
+        /// Log the container in the journal and leave it running. The default.
         Report = "report",
-        /// It is stopped again.
+        /// Stop the container again.
         Stop = "stop",
     }
 }
 
 impl Choice for Fast {
-    const WHAT: &'static str = "short way to reboot";
+    const WHAT: &'static str = "fast reboot mode";
     const EVERY: &'static [Self] = &Self::ALL;
 
     fn word(self) -> &'static str {
@@ -220,7 +217,7 @@ impl Choice for Fast {
 }
 
 impl Choice for Mode {
-    const WHAT: &'static str = "answer to services on old files";
+    const WHAT: &'static str = "restart mode";
     const EVERY: &'static [Self] = &Self::ALL;
 
     fn word(self) -> &'static str {

@@ -1,8 +1,9 @@
-//! Template resources as confd has them: which file is made of which template and keys.
+//! Loads template resources in confd's format, for `rebootctl balancer`. Each resource describes a
+//! file that is generated from a template and a set of keys.
 //!
 //! ```text
 //! CONFDIR/conf.d/*.toml     one resource each, its table named `template`
-//! CONFDIR/templates/SRC     what it is made of
+//! CONFDIR/templates/SRC     the template that a resource names in `src`
 //! ```
 
 use std::{
@@ -12,60 +13,54 @@ use std::{
 
 use lockkeeper_core::template::keys::absolute;
 
-/// A resource cannot be used.
+/// An error in loading template resources.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfdError {
-    /// A file or a folder of the confdir.
+    /// A file or directory in the confdir cannot be read.
     #[error("cannot read {path}")]
     Read {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// Not TOML, or with keys that are missing or not known.
+    /// A resource file is not valid TOML, or has missing or unknown keys.
     #[error("{path}: {source}")]
     Syntax {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         source: toml::de::Error,
     },
-    /// A value that cannot be used.
+    /// A resource file has an invalid value.
     #[error("{path}: {what}")]
     Value {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong with it.
         what: String,
     },
-    /// There is nothing to do.
-    #[error("no resource in {0}: put files *.toml there (docs/load-balancers.md)")]
+    /// The `conf.d` directory contains no resource files.
+    #[error("no template resources in {0}: add at least one *.toml file (see docs/load-balancers.md)")]
     Empty(PathBuf),
 }
 
-/// A file that is kept up to date.
+/// A file that is generated from a template and kept up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
-    /// The file that describes it.
+    /// The TOML file that defines this resource.
     pub file: PathBuf,
-    /// The template's text.
+    /// The path of the template file.
     pub template: PathBuf,
-    /// The file that is made.
+    /// The path of the generated file.
     pub dest: PathBuf,
-    /// What goes before each key.
+    /// The prefix that is prepended to each key.
     pub prefix: String,
-    /// Keys that it is made of, each with all below it.
+    /// The keys that the template can read, each including all keys below it.
     pub keys: Vec<String>,
-    /// Its permissions; without, those of the file that is there, or 0644.
+    /// Permissions of the generated file. Defaults to those of the existing file, or else 0644.
     pub mode: Option<u32>,
-    /// Its owner; without, whoever makes it.
+    /// Owner of the generated file. Defaults to the user who generates it.
     pub uid: Option<u32>,
-    /// Its group.
+    /// Group of the generated file.
     pub gid: Option<u32>,
-    /// A template of a shell command that says whether the new file, `{{.src}}`, is good.
+    /// Template for a shell command that validates the newly generated file, `{{.src}}`.
     pub check_cmd: Option<String>,
-    /// A shell command that has it read.
+    /// A shell command that makes the service reload the generated file.
     pub reload_cmd: Option<String>,
 }
 
@@ -90,11 +85,11 @@ struct Table {
     reload_cmd: Option<String>,
 }
 
-/// All resources of a confdir, by file name, and what is wrong with the others. `prefix` counts instead
-/// of their own, if it is given.
+/// Loads all resources in `confdir`, sorted by file name. Returns the valid resources and an error
+/// for each invalid one. If `prefix` is given, it overrides each resource's own prefix.
 ///
 /// # Errors
-/// When the folder cannot be read or has none.
+/// Fails if `conf.d` cannot be read or contains no resource files.
 pub fn load(
     confdir: &Path,
     prefix: Option<&str>,
@@ -132,13 +127,13 @@ fn resource(confdir: &Path, given: Option<&str>, file: &Path) -> Result<Resource
         document.template;
     let wrong = |what: &str| ConfdError::Value { path: path(), what: what.to_owned() };
     if !dest.is_absolute() || dest.file_name().is_none() {
-        return Err(wrong("dest must be the whole path of a file"));
+        return Err(wrong("dest must be an absolute path to a file"));
     }
     let prefix = given.map_or(prefix, str::to_owned);
     if keys.is_empty() || keys.iter().any(|key| absolute(&prefix, key).is_empty()) {
-        return Err(wrong("keys must name some, and not all there are"));
+        return Err(wrong("keys must list at least one key, and must not include the root key"));
     }
-    let mode = mode.map(|mode| mode_of(&mode).ok_or_else(|| wrong("mode must be like \"0644\"")));
+    let mode = mode.map(|mode| mode_of(&mode).ok_or_else(|| wrong("mode must be an octal string such as \"0644\"")));
     Ok(Resource {
         file: path(),
         template: confdir.join("templates").join(src),
@@ -153,7 +148,7 @@ fn resource(confdir: &Path, given: Option<&str>, file: &Path) -> Result<Resource
     })
 }
 
-/// Octal, with the 0 that says so.
+/// Parses an octal file mode. The leading 0 is required.
 fn mode_of(text: &str) -> Option<u32> {
     let digits = text.strip_prefix('0').filter(|rest| !rest.starts_with('+'))?;
     u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777)

@@ -1,34 +1,32 @@
-//! Parses durations as people write them: `45m`, `1h 30m`, `2d`, `4 hours`.
+//! Parses human-readable durations: `45m`, `1h 30m`, `2d`, `4 hours`.
 
 use std::time::Duration;
 
 use lockkeeper_core::text::DURATION_UNITS;
 
-/// Why a text is not a duration.
+/// The reason why a string is not a valid duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
-    /// Nothing there.
     #[error("is empty")]
     Empty,
-    /// A number without a unit after it; holds the number.
+    /// The given number is not followed by a unit.
     #[error("has no unit after {0}")]
     NoUnit(String),
-    /// Something that is no unit; holds it.
     #[error("has an unknown unit {0:?}")]
     UnknownUnit(String),
-    /// A unit that is repeated, or larger than the one before it; holds it.
+    /// The given unit is repeated, or is larger than the preceding unit.
     #[error("has {0:?} out of order")]
     OutOfOrder(String),
-    /// Something that is neither number nor unit; holds it.
+    /// The given text appears where a number is expected.
     #[error("has {0:?} where a number should be")]
     NoNumber(String),
-    /// More than can be counted.
+    /// The duration overflows a `u64` of milliseconds.
     #[error("is too long")]
     TooLong,
 }
 
 impl DurationError {
-    /// What to write instead.
+    /// Returns a hint on how to correct the duration.
     #[must_use]
     pub fn help(&self) -> String {
         match self {
@@ -49,7 +47,7 @@ impl DurationError {
     }
 }
 
-/// Parses whole numbers with units, the larger units first: `45m`, `1h 30m`, `2 days`, `500ms`.
+/// Parses integers with units, larger units first: `45m`, `1h 30m`, `2 days`, `500ms`.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let mut rest = text.trim_ascii();
     if rest.is_empty() {
@@ -78,7 +76,8 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
 
 fn split(text: &str, belongs: impl Fn(u8) -> bool) -> (&str, &str) {
     let end = text.bytes().position(|byte| !belongs(byte)).unwrap_or(text.len());
-    // Both rules end at an ASCII character or at the end, so this is a character boundary.
+    // Both predicates stop at an ASCII character or at the end of the text, so `end` is a character
+    // boundary.
     text.split_at(end)
 }
 
@@ -86,13 +85,13 @@ fn unit_length(number: &str, unit: &str) -> Result<u64, DurationError> {
     if unit.is_empty() {
         return Err(DurationError::NoUnit(number.to_owned()));
     }
-    // To systemd, `M` is a month.
+    // Reject `M`: systemd reads it as months, not minutes.
     let known = meant(unit).filter(|_| unit != "M");
     let known = DURATION_UNITS.iter().find(|(name, _)| Some(*name) == known);
     known.map(|(_, length)| *length).ok_or_else(|| DurationError::UnknownUnit(unit.to_owned()))
 }
 
-/// The unit somebody meant who wrote it another way.
+/// Maps a spelling of a unit, such as `hours`, to its short form, such as `h`.
 fn meant(unit: &str) -> Option<&'static str> {
     match unit.to_ascii_lowercase().as_str() {
         "d" | "day" | "days" => Some("d"),

@@ -1,4 +1,5 @@
-//! The entries of the lists `[[window]]` and `[[freeze]]`.
+//! Parses `[[window]]` and `[[freeze]]` entries. Also has the helpers for required and optional
+//! keys that `[[probe]]` entries use.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use super::{
     zones::zone_name,
 };
 
-/// What a `[[window]]` says.
+/// A parsed `[[window]]` entry, with the origin of each value.
 #[derive(Clone)]
 pub(super) struct WindowEntry {
     days: Located<Days>,
@@ -31,7 +32,7 @@ pub(super) struct WindowEntry {
     zone: Located<TimeZone>,
 }
 
-/// What a `[[freeze]]` says.
+/// A parsed `[[freeze]]` entry, with the origin of each value.
 #[derive(Clone)]
 pub(super) struct FreezeEntry {
     from: Located<Date>,
@@ -90,7 +91,7 @@ impl FreezeEntry {
     }
 }
 
-/// Reads one `[[window]]`.
+/// Reads one `[[window]]` entry.
 pub(super) fn window(
     reader: &mut Reader<'_>,
     key: &str,
@@ -119,7 +120,7 @@ pub(super) fn window(
     good.then_some(entry)
 }
 
-/// How long a window is that ends at a clock time: on a day without a clock change.
+/// Computes a window's length from its start and end times, assuming no clock change that day.
 fn length_until(
     reader: &mut Reader<'_>,
     key: &str,
@@ -130,15 +131,16 @@ fn length_until(
     let minutes = |time: Time| i32::from(time.hour()) * 60 + i32::from(time.minute());
     let length = (minutes(end.value) - minutes(start.value)).rem_euclid(24 * 60);
     if length == 0 {
-        let help = "write length = \"1d\" in its place for a whole day".to_owned();
-        reader.complain(Kind::Conflict, &format!("{key}.end"), at, "is the start as well", help);
+        let help = "for a whole day, replace it with length = \"1d\"".to_owned();
+        reader.complain(Kind::Conflict, &format!("{key}.end"), at, "equals the start time", help);
         return None;
     }
     let value = Duration::from_secs(u64::from(length.unsigned_abs()) * 60);
     Some(Located { value, origin: end.origin.clone() })
 }
 
-/// Whether a length that is given beside the end says the same.
+/// Returns whether a window's explicit `length` matches the length implied by its `end`, and
+/// reports a conflict if they differ.
 fn is_same(
     reader: &mut Reader<'_>,
     key: &str,
@@ -148,14 +150,14 @@ fn is_same(
     let Some(given) = given else { return false };
     let same = given.value == until.value;
     if !same {
-        let help = "leave out one of the two".to_owned();
-        let problem = "says something else than length";
+        let help = "remove either end or length".to_owned();
+        let problem = "conflicts with length";
         reader.complain(Kind::Conflict, &format!("{key}.end"), at, problem, help);
     }
     same
 }
 
-/// Reads one `[[freeze]]`.
+/// Reads one `[[freeze]]` entry.
 pub(super) fn freeze(
     reader: &mut Reader<'_>,
     key: &str,
@@ -173,7 +175,7 @@ pub(super) fn freeze(
     if entry.from.value > entry.to.value {
         let (from, to) = (entry.from.value, entry.to.value);
         let at = table.get("to").unwrap_or(node);
-        let help = format!("exchange them, or write to = \"{from}\" for one day");
+        let help = format!("swap the dates, or write to = \"{from}\" for one day");
         let problem = format!("ends on {to}, before it begins on {from}");
         reader.complain(Kind::Conflict, &format!("{key}.to"), at, problem, help);
         return None;
@@ -181,7 +183,7 @@ pub(super) fn freeze(
     good.then_some(entry)
 }
 
-/// Complains of every key of an entry that does not exist.
+/// Reports each unknown key in a list entry. Returns `true` if all keys are known.
 pub(super) fn only_known(
     reader: &mut Reader<'_>,
     key: &str,
@@ -200,7 +202,7 @@ pub(super) fn only_known(
                 "move it to the top of the file, above the first table".to_owned()
             }
             Some(found) => format!("did you mean \"{found}\"?"),
-            None => format!("known here: {}", suggest::listed(words())),
+            None => format!("expected one of {}", suggest::listed(words())),
         };
         reader.unknown(name, &format!("{key}.{}", name.get_ref()), help);
     }
@@ -223,7 +225,7 @@ pub(super) fn needed<T>(
         "start" => "add start = \"02:00\"",
         "length" => "add length = \"4h\"",
         "name" => "add name = \"shop\"",
-        _ => "write both from and to; the last date is frozen too",
+        _ => "set both from and to; both dates are inclusive",
     };
     reader.complain(Kind::MissingKey, &path, node, "is missing", help.to_owned());
     None
@@ -248,23 +250,23 @@ fn machines_zone(reader: &Reader<'_>) -> Located<TimeZone> {
     Located { value: system.zone.clone(), origin: Origin::SystemZone(system.origin.clone()) }
 }
 
-/// A string or a list of strings, each with days; sorted, each day once.
+/// Reads a window's `days` from a string or a list of strings, sorted and without duplicates.
 fn read_days(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Days> {
     let parts: Vec<&Node<'_>> = match node.get_ref() {
         DeValue::Array(array) => array.iter().collect(),
         _ => vec![node],
     };
     if parts.is_empty() {
-        let help = "leave it out for every day".to_owned();
-        reader.complain(Kind::BadValue, key, node, "names no day", help);
+        let help = "remove the key to select every day".to_owned();
+        reader.complain(Kind::BadValue, key, node, "is empty", help);
         return None;
     }
-    // All are read, so that all mistakes are found.
+    // Read every element before failing, so that all errors are reported.
     let read: Vec<_> = parts.into_iter().map(|part| parsed(reader, key, part, days)).collect();
     Some(Days::all(read.into_iter().collect::<Option<Vec<_>>>()?))
 }
 
-/// `"02:00"`, or TOML's own local time.
+/// Reads a window's `start`, given as a string such as `"02:00"` or as a TOML local time.
 fn read_start(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Time> {
     read_time(reader, key, node, clock_time)
 }
@@ -288,7 +290,7 @@ fn read_time(
     parsed(reader, key, node, parse)
 }
 
-/// `"2026-12-20"`, or TOML's own local date.
+/// Reads a date, given as a string such as `"2026-12-20"` or as a TOML local date.
 fn read_date(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Date> {
     if let DeValue::Datetime(native) = node.get_ref()
         && native.time.is_none()
@@ -298,7 +300,7 @@ fn read_date(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Date
     parsed(reader, key, node, date)
 }
 
-/// Year, month, day, as digits; nothing before, nothing after.
+/// Parses a date in exactly the form `YYYY-MM-DD`.
 fn date(text: &str) -> Result<Date, Complaint> {
     let form = text.len() == 10 && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     let found = if form { text.parse().ok() } else { None };

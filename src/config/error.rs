@@ -1,33 +1,31 @@
-//! What can be wrong with configuration files, all of it at once.
+//! Configuration errors. Loading collects all of them instead of stopping at the first.
 
 use std::{fmt, path::Path, sync::Arc};
 
 use super::origin::Place;
 
-/// Exit code of a command that met a bad configuration.
+/// The exit code of a command that finds the configuration invalid.
 pub const EXIT_CODE: u8 = 3;
 
-/// What sort of mistake it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// The file or directory cannot be read.
     Unreadable,
-    /// The file is not TOML.
+    /// The file is not valid TOML.
     Syntax,
-    /// No such key.
     UnknownKey,
-    /// A window or freeze lacks a key it needs.
+    /// A `[[window]]`, `[[freeze]]` or `[[probe]]` entry lacks a required key.
     MissingKey,
-    /// Another type is needed.
+    /// The value has the wrong TOML type.
     WrongType,
-    /// The type is right, the value is not.
+    /// The value has the right type, but is invalid.
     BadValue,
-    /// Two values do not go together.
+    /// The value conflicts with another setting, or requires one that is not set.
     Conflict,
 }
 
 impl Kind {
-    /// Its stable word.
+    /// Returns the stable, machine-readable code of this error kind.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -42,21 +40,20 @@ impl Kind {
     }
 }
 
-/// One mistake: where, what, and what to do about it.
+/// A single configuration error, with its location and a hint on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.sentence())]
 pub struct ConfigError {
-    /// The file (or directory).
+    /// The file or directory that has the error.
     pub file: Arc<Path>,
-    /// Where in it, if it could be read.
+    /// The line and column of the error, or `None` if the file could not be read.
     pub place: Option<Place>,
-    /// The whole key, such as `check.interval`; empty if the file as a whole is meant.
+    /// The dotted key, such as `check.interval`. Empty if the error is not about a particular key.
     pub key: String,
-    /// What sort of mistake.
     pub kind: Kind,
-    /// What is wrong.
+    /// A description of the error, such as `unknown key`.
     pub problem: String,
-    /// What to do, if there is something to say.
+    /// An optional hint on how to fix the error.
     pub help: Option<String>,
 }
 
@@ -72,13 +69,13 @@ impl ConfigError {
     }
 }
 
-/// Every mistake of every file, in the order of the layers; never empty.
+/// All errors from all configuration files, in the order in which the files are read. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
 impl std::error::Error for ConfigErrors {}
 
-/// One mistake a line.
+/// Formats the errors one per line.
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, error) in self.0.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Reads the text of one file into a [`Fragment`], collecting every mistake in it.
+//! Parses the text of one configuration file into a [`Fragment`], collecting all errors.
 
 use std::{path::Path, sync::Arc};
 
@@ -14,7 +14,8 @@ use super::{
     zones::Zones,
 };
 
-/// What `text`, the content of `file`, says. A fragment with errors has only what is right in it.
+/// Parses `text`, the content of `file`. If there are errors, the returned fragment contains only
+/// the valid values.
 pub(super) fn read(file: &Arc<Path>, text: &str, zones: &Zones) -> (Fragment, Vec<ConfigError>) {
     let mut fragment = Fragment::default();
     let errors = parse(file, text, zones, |reader, table| walk(reader, &mut fragment, table, ""));
@@ -34,7 +35,7 @@ fn walk(reader: &mut Reader<'_>, fragment: &mut Fragment, table: &DeTable<'_>, p
             fragment.freezes = reader.list(&path, node, entries::freeze);
         } else if path == "probe" {
             fragment.probes = reader.list(&path, node, probes::probe);
-        } else if fragment.set(reader, &path, node) {
+        } else if fragment.try_read_key(reader, &path, node) {
         } else if !is_section(&path) {
             reader.unknown(name, &path, suggest::key(&path, known_keys()));
         } else if let DeValue::Table(table) = node.get_ref() {

@@ -1,4 +1,5 @@
-//! The configuration of `lockkeeper-hub`: one file, read with the same care as the agent's.
+//! Loads the configuration of `lockkeeper-hub`. It is a single file, validated with the same
+//! readers as the agent's configuration.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     address,
     error::{ConfigError, ConfigErrors, Kind},
-    keys::{Fragment, Merged, known_keys},
+    keys::{Fragment, MergedConfig, known_keys},
     layers,
     notify::Notify,
     origin::Located,
@@ -24,81 +25,84 @@ use super::{
     zones::Zones,
 };
 
-/// Where the hub's configuration is.
 pub const FILE: &str = "/etc/lockkeeper-hub/hub.toml";
 
-/// Where the semaphores are.
+/// The backend in which the hub stores the lock's semaphores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Store {
-    /// In etcd, shared with the agents and with other instances of the hub.
+    /// Store the semaphores in etcd, shared with the agents and with other hub instances.
     Etcd,
-    /// In a file of this hub's own, for a fleet without etcd.
+    /// Store the semaphores in a local file, for a fleet without etcd.
     Embedded,
 }
 
-/// Everything that can be configured of the hub, validated.
+/// The validated configuration of the hub.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hub {
-    /// `listen`: default `127.0.0.1:3333`.
+    /// The address on which the hub serves the lock (default `127.0.0.1:3333`).
     pub listen: SocketAddr,
-    /// `store`: `etcd` or `embedded` (default `etcd`).
+    /// The storage backend: `etcd` (the default) or `embedded`.
     pub store: Store,
-    /// `ticket_ttl`: who has not polled for this long has left the queue (default 11m, twice
-    /// Zincati's longest pause; at least 2s).
+    /// A waiting client loses its place in the queue if it has not polled for this long. At least
+    /// 2s; the default of 11m is twice Zincati's longest polling interval.
     pub ticket_ttl: Duration,
-    /// `settle`: nobody is admitted for this long after a node gave its slot back (default 0s).
+    /// How long to wait after a node releases its slot before admitting the next node (default 0s).
     pub settle: Duration,
-    /// `ask_again`: when a waiting client is told to ask again (default 10s; 0s: it is not told).
-    /// Zincati does not listen.
+    /// The retry delay that the hub suggests to waiting clients (default 10s; 0s sends no
+    /// suggestion). Zincati ignores it.
     pub ask_again: Duration,
-    /// `[etcd]`: used with `store = "etcd"`.
+    /// The etcd connection, used with `store = "etcd"`.
     pub etcd: super::settings::Etcd,
-    /// `embedded.path`: default `/var/lib/lockkeeper-hub/slots.redb`.
+    /// The database file of the embedded store (default `/var/lib/lockkeeper-hub/slots.redb`).
     pub embedded_path: PathBuf,
-    /// `[groups]`: slots by group, set at each start of a hub whose store is embedded. In etcd they
-    /// are an admin's to set, with `rebootctl set-max`.
+    /// The number of lock slots of each group, applied to the embedded store at every start. With
+    /// etcd, an admin sets the numbers with `rebootctl set-max` instead.
     pub groups: BTreeMap<String, u32>,
-    /// `auth.token_file`: without it, whoever reaches the hub may use it.
+    /// `auth.token_file`: the tokens that clients must present. If unset, any client that can reach
+    /// the hub may use it.
     pub token_file: Option<PathBuf>,
-    /// `[tls]`: without it, the hub speaks plain HTTP.
+    /// The TLS settings. If unset, the hub serves plain HTTP.
     pub tls: Option<Tls>,
-    /// `expected`: a client that does not say how long it needs is overdue after this (default 1h; 0s: never).
+    /// A client that does not state how long it needs its slot is overdue after this time (default
+    /// 1h; 0s means never).
     pub expected: Duration,
-    /// `[view]`: without it, there is no page.
+    /// The settings of the fleet's status page. If unset, the page is not served.
     pub view: Option<View>,
-    /// `[notify]`
     pub notify: Notify,
 }
 
 impl Hub {
-    /// Where its outbox is with the embedded store; `None` if it sends no messages.
+    /// Returns the path of the notification outbox for the embedded store, or `None` if no
+    /// notifications are configured.
     #[must_use]
     pub fn outbox(&self) -> Option<PathBuf> {
         (!self.notify.ways().is_empty()).then(|| self.embedded_path.with_extension("outbox.json"))
     }
 }
 
-/// `[view]`: the page and the fleet's metrics.
+/// `[view]`: the server for the fleet's status page and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// `listen`
     pub listen: SocketAddr,
-    /// `token_file`: viewers' tokens; required unless `listen` is a loopback address.
+    /// A file with the tokens that grant access to the page. Required unless `listen` is a loopback
+    /// address.
     pub token_file: Option<PathBuf>,
 }
 
-/// `[tls]`
+/// `[tls]`: the hub's server certificate and optional client authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// `cert_file`: PEM, the hub's certificate and those between it and the authority.
+    /// A PEM file with the hub's certificate and any intermediate certificates.
     pub cert_file: PathBuf,
-    /// `key_file`: PEM, its key.
+    /// A PEM file with the private key of the hub's certificate.
     pub key_file: PathBuf,
-    /// `client_ca_file`: PEM; with it, clients must have a certificate of this authority.
+    /// A PEM file with a CA certificate. If set, clients must present a certificate signed by that
+    /// CA.
     pub client_ca_file: Option<PathBuf>,
 }
 
-/// Every key except those of `[notify]`; below `groups` stand names of groups.
+/// All of the hub's configuration keys except those in `[notify]`. The keys inside `groups` are
+/// arbitrary group names.
 pub const KEYS: &[&str] = &[
     "listen",
     "store",
@@ -128,7 +132,7 @@ fn keys() -> impl Iterator<Item = &'static str> {
     KEYS.iter().copied().chain(known_keys().filter(|key| key.starts_with("notify.")))
 }
 
-/// What the file says.
+/// The values that the hub's configuration file sets, before defaults are applied.
 #[derive(Default)]
 struct Said {
     notify: Fragment,
@@ -162,7 +166,7 @@ const fn secs(count: u64) -> Duration {
 
 const DAY: Duration = secs(24 * 3600);
 
-/// Reads `path`; one that does not exist says nothing, and the built-in values count.
+/// Loads the hub's configuration from `path`. If the file does not exist, the defaults apply.
 pub fn load(path: &Path) -> Result<Hub, ConfigErrors> {
     let mut errors = Vec::new();
     let missing = std::fs::symlink_metadata(path)
@@ -193,7 +197,7 @@ fn walk(reader: &mut Reader<'_>, said: &mut Said, table: &DeTable<'_>, prefix: &
         } else if !section {
             let known = suggest::nearest(&path, keys());
             let help = known.map_or_else(
-                || format!("known here: {}", suggest::listed(keys())),
+                || format!("expected one of {}", suggest::listed(keys())),
                 |known| format!("did you mean \"{known}\"?"),
             );
             reader.unknown(name, &path, help);
@@ -207,7 +211,7 @@ fn walk(reader: &mut Reader<'_>, said: &mut Said, table: &DeTable<'_>, prefix: &
 }
 
 impl Said {
-    /// Reads the value of `path` if that is the path of a key; whether it is.
+    /// Reads `node` as the value of the key `path`. Returns `false` if `path` is not a known key.
     fn set(&mut self, reader: &mut Reader<'_>, path: &str, node: &Node<'_>) -> bool {
         let hour = secs(3600);
         match path {
@@ -242,12 +246,12 @@ impl Said {
             }
             "view.listen" => self.view_listen = reader.located(path, node, listen),
             "view.token_file" => self.view_token_file = reader.located(path, node, file),
-            _ => return path.starts_with("notify.") && self.notify.set(reader, path, node),
+            _ => return path.starts_with("notify.") && self.notify.try_read_key(reader, path, node),
         }
         true
     }
 
-    /// Keys that need another one.
+    /// Returns an error for each key that is invalid without another setting.
     fn conflicts(&self, file: &Arc<Path>) -> Vec<ConfigError> {
         let needs = |key: &str, has: &Option<Located<PathBuf>>, other: &str, found: bool| {
             let place = has.as_ref()?.origin.place().cloned();
@@ -256,7 +260,7 @@ impl Said {
                 place,
                 key: key.to_owned(),
                 kind: Kind::Conflict,
-                problem: format!("needs {other} beside it"),
+                problem: format!("also requires {other}"),
                 help: None,
             })
         };
@@ -268,8 +272,8 @@ impl Said {
             place: groups.origin.place().cloned(),
             key: "groups".to_owned(),
             kind: Kind::Conflict,
-            problem: "is for store = \"embedded\"".to_owned(),
-            help: Some("in etcd, use rebootctl set-max".to_owned()),
+            problem: "requires store = \"embedded\"".to_owned(),
+            help: Some("with etcd, use rebootctl set-max instead".to_owned()),
         });
         let open = self
             .view_listen
@@ -280,7 +284,7 @@ impl Said {
             place: listen.origin.place().cloned(),
             key: "view.listen".to_owned(),
             kind: Kind::Conflict,
-            problem: "would show the whole network which machines lack updates".to_owned(),
+            problem: "would show anyone on the network which machines lack updates".to_owned(),
             help: Some("set view.token_file, or listen on 127.0.0.1 behind a proxy".to_owned()),
         });
         [
@@ -310,7 +314,7 @@ impl Said {
             key_file: key.value,
             client_ca_file: self.client_ca_file.map(|file| file.value),
         });
-        let mut shared = Merged::built_in();
+        let mut shared = MergedConfig::built_in();
         shared.overlay(self.notify, &mut Vec::new());
         let token_file = self.view_token_file.map(|file| file.value);
         Hub {
@@ -343,7 +347,6 @@ impl Said {
     }
 }
 
-/// The built-in values.
 impl Default for Hub {
     fn default() -> Self {
         Said::default().into_hub()
@@ -358,7 +361,7 @@ fn listen(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<SocketA
     parsed(reader, key, node, |text| {
         text.parse().map_err(|_| {
             let help = "write ADDRESS:PORT, such as \"127.0.0.1:3333\" or \"[::]:3333\"";
-            (format!("{text:?} is no address to listen at"), Some(help.to_owned()))
+            (format!("{text:?} is not a valid listen address"), Some(help.to_owned()))
         })
     })
 }
@@ -374,25 +377,25 @@ fn store(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Store> {
     })
 }
 
-/// `web = 2`
+/// Reads `[groups]`, which maps group names to slot counts, as in `web = 2`.
 fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<BTreeMap<String, u32>> {
     let DeValue::Table(table) = node.get_ref() else {
-        reader.wrong_type(key, node, "a section", Some("write [groups], and below web = 2".into()));
+        reader.wrong_type(key, node, "a section", Some("write [groups], followed by lines such as web = 2".into()));
         return None;
     };
     let mut groups = BTreeMap::new();
     for (name, node) in table {
         let (path, help) = (format!("{key}.{}", name.get_ref()), "write web = 2".to_owned());
         if !is_group_name(name.get_ref()) {
-            let help = "letters, digits, \".\" and \"-\" only".to_owned();
-            reader.complain(Kind::BadValue, &path, node, "cannot be the name of a group", help);
+            let help = "use only letters, digits, \".\" and \"-\"".to_owned();
+            reader.complain(Kind::BadValue, &path, node, "is not a valid group name", help);
         } else if let DeValue::Integer(number) = node.get_ref() {
             match number.to_string().parse() {
                 Ok(slots @ 1..) => {
                     groups.insert(name.get_ref().to_string(), slots);
                 }
                 Ok(0) | Err(_) => {
-                    reader.complain(Kind::BadValue, &path, node, "is not 1 or more", help);
+                    reader.complain(Kind::BadValue, &path, node, "must be at least 1", help);
                 }
             }
         } else {
@@ -407,6 +410,6 @@ fn file(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<PathBuf> 
         if text.starts_with('/') && !text.contains(char::is_control) {
             return Ok(PathBuf::from(text));
         }
-        Err((format!("{text:?} is not the whole path of a file"), Some("begin with \"/\"".into())))
+        Err((format!("{text:?} is not an absolute path"), Some("begin with \"/\"".into())))
     })
 }

@@ -1,10 +1,11 @@
-//! The values of `[slots]`.
+//! Defaults and validation for the path lists in `[slots]`, the section that configures image
+//! slots.
 
 use std::path::{Component, Path};
 
 use super::value::Complaint;
 
-/// What of the machine's own `/etc` is copied into a slot, where nothing else is said.
+/// The default of `slots.carry`: the paths under `/etc` that are copied into an image slot.
 const CARRY: &[&str] = &[
     "/etc/adjtime",
     "/etc/fstab",
@@ -31,10 +32,10 @@ const CARRY: &[&str] = &[
     "/etc/timezone",
 ];
 
-/// The machine's own folders that a slot sees, where nothing else is said.
+/// The default of `slots.share`: the machine's directories that every image slot shares.
 const SHARE: &[&str] = &["/home", "/root", "/srv", "/var"];
 
-/// The one that no slot can do without: all of our own state is there.
+/// Every image slot must share `/var`, because all of lockkeeper's state is stored there.
 const NEEDED: &str = "/var";
 
 pub(super) fn carry() -> Vec<String> {
@@ -56,17 +57,18 @@ fn is_plain(text: &str) -> bool {
         && !text.split('/').any(|part| part == ".")
 }
 
-/// One of `slots.carry`: something below `/etc`, `*` for anything in its last part.
+/// Validates one entry of `slots.carry`: a path under `/etc`. Only its last component may contain
+/// the wildcard `*`.
 pub(super) fn carried(text: &str) -> Result<(), Complaint> {
     let folder = text.rsplit_once('/').map_or("", |(folder, _)| folder);
     if is_plain(text) && text.starts_with("/etc/") && !folder.contains('*') {
         return Ok(());
     }
     let help = "write a path below /etc, such as \"/etc/ssh/ssh_host_*\"".to_owned();
-    Err((format!("{text:?} cannot be carried over"), Some(help)))
+    Err((format!("{text:?} cannot be copied into an image slot"), Some(help)))
 }
 
-/// One of `slots.share`: a folder of the machine that is not the system itself.
+/// Validates one entry of `slots.share`: a data directory, not part of the operating system.
 pub(super) fn shared(text: &str) -> Result<(), Complaint> {
     let top = text.split('/').nth(1).unwrap_or_default();
     let own =
@@ -76,15 +78,14 @@ pub(super) fn shared(text: &str) -> Result<(), Complaint> {
     }
     let help = match top {
         "boot" => {
-            "what a slot's packages write there is not for the machine's own system to start with: \
-                   leave it out"
+            "an image's packages would write boot files there that the machine's own system must not use; remove it from the list"
         }
-        _ => "write a folder with data, such as \"/srv\"",
+        _ => "write a data directory, such as \"/srv\"",
     };
-    Err((format!("{text:?} cannot be shared with a slot"), Some(help.to_owned())))
+    Err((format!("{text:?} cannot be shared with an image slot"), Some(help.to_owned())))
 }
 
-/// What a list of shared folders lacks.
+/// Returns the required directory (`/var`) if `shared` does not contain it.
 pub(super) fn lacking(shared: &[String]) -> Option<&'static str> {
     (!shared.iter().any(|folder| folder == NEEDED)).then_some(NEEDED)
 }
@@ -112,7 +113,7 @@ mod tests {
         }
         for path in ["/boot", "/boot/efi"] {
             let (_, help) = shared(path).unwrap_err();
-            assert!(help.unwrap().contains("leave it out"), "{path}");
+            assert!(help.unwrap().contains("remove it from the list"), "{path}");
         }
     }
 }

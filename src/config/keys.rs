@@ -1,5 +1,5 @@
-//! The one list of what can be configured. [`Fragment`], [`Merged`], the names that are known, and
-//! `config show` all come from it.
+//! The table of all configuration keys. [`Fragment`], [`MergedConfig`], the list of known keys and
+//! the output of `config show` are all generated from it.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -37,7 +37,8 @@ const DAY: Duration = secs(24 * 3600);
 
 macro_rules! keys {
     ($($path:literal, $field:ident: $type:ty = $default:expr, $read:expr;)*) => {
-        /// What one file says: only what it does say, each value with its place.
+        /// The values that one configuration file sets, each with its location. Keys that the file
+        /// omits are `None`.
         #[derive(Default)]
         pub(super) struct Fragment {
             $($field: Option<Located<$type>>,)*
@@ -46,8 +47,8 @@ macro_rules! keys {
             pub(super) probes: Option<Located<Vec<ProbeEntry>>>,
         }
 
-        /// What all layers add up to.
-        pub(super) struct Merged {
+        /// The result of merging all configuration files over the defaults.
+        pub(super) struct MergedConfig {
             $(pub(super) $field: Located<$type>,)*
             pub(super) windows: Located<Vec<WindowEntry>>,
             pub(super) freezes: Located<Vec<FreezeEntry>>,
@@ -57,13 +58,13 @@ macro_rules! keys {
         const PATHS: &[&str] = &[$($path),*];
 
         impl Fragment {
-            /// Reads the value of `path` if that is the path of a key outside the lists; whether it
-            /// is.
-            pub(super) fn set(
+            /// Reads `node` as the value of the key `path`. Returns `false` if `path` is not a
+            /// known key; keys inside list entries are not handled here.
+            pub(super) fn try_read_key(
                 &mut self,
                 reader: &mut Reader<'_>,
                 path: &str,
-                node: &Node<'_>,
+                node: &TomlNode<'_>,
             ) -> bool {
                 match path {
                     $($path => self.$field = reader.located(path, node, $read),)*
@@ -73,8 +74,8 @@ macro_rules! keys {
             }
         }
 
-        impl Merged {
-            /// No file at all.
+        impl MergedConfig {
+            /// Returns the defaults, which apply when there is no configuration file.
             pub(super) fn built_in() -> Self {
                 Self {
                     $($field: Located::built_in($default),)*
@@ -84,22 +85,23 @@ macro_rules! keys {
                 }
             }
 
-            /// Puts a stronger layer on top. Lists are replaced as a whole.
-            pub(super) fn overlay(&mut self, stronger: Fragment, replaced: &mut Vec<Replaced>) {
-                $(replaced.extend(replace($path, &mut self.$field, stronger.$field));)*
-                replaced.extend(replace("window", &mut self.windows, stronger.windows));
-                replaced.extend(replace("freeze", &mut self.freezes, stronger.freezes));
-                replaced.extend(replace("probe", &mut self.probes, stronger.probes));
+            /// Applies a file of higher precedence, and records the keys that it overrides. Lists
+            /// are replaced, not merged.
+            pub(super) fn overlay(&mut self, layer: Fragment, overridden: &mut Vec<OverriddenKey>) {
+                $(overridden.extend(override_value($path, &mut self.$field, layer.$field));)*
+                overridden.extend(override_value("window", &mut self.windows, layer.windows));
+                overridden.extend(override_value("freeze", &mut self.freezes, layer.freezes));
+                overridden.extend(override_value("probe", &mut self.probes, layer.probes));
             }
 
-            fn plain_keys(&self) -> Vec<Effective> {
-                vec![$(Effective::of($path, &self.$field),)*]
+            fn plain_keys(&self) -> Vec<EffectiveValue> {
+                vec![$(EffectiveValue::new($path, &self.$field),)*]
             }
         }
     };
 }
 
-// path, field: type = built-in value, how it is read.
+// Each row is: dotted key, field: type = default value, reader function.
 keys! {
     "strategy", strategy: Strategy = Strategy::Off, value::choice;
     "check.first", check_first: Duration = secs(7 * 60), between(Duration::ZERO, 7 * DAY);
@@ -220,15 +222,16 @@ keys! {
     "slots.share", slots_share: Vec<String> = image_slots::share(), texts(image_slots::shared);
 }
 
-/// Every key there is, in the order of the manual. Those of the lists begin with `window.`, `freeze.`
-/// and `probe.`.
+/// Returns all configuration keys, in the order of the manual. Keys of list entries start with
+/// `window.`, `freeze.` or `probe.`.
 pub fn known_keys() -> impl Iterator<Item = &'static str> {
     let lists = [WindowEntry::KEYS, FreezeEntry::KEYS, ProbeEntry::KEYS];
     PATHS.iter().chain(lists.into_iter().flatten()).copied()
 }
 
-impl Merged {
-    /// Every key with value and origin; an empty list is one line.
+impl MergedConfig {
+    /// Returns every key with its value and origin. An empty list yields a single item, such as
+    /// `window = []`.
     pub(super) fn effective(&self) -> Vec<Effective> {
         let mut keys = self.plain_keys();
         for (index, window) in self.windows.value.iter().enumerate() {
@@ -269,14 +272,14 @@ fn replace<T>(
     Some(Replaced { key, place, by: by.clone() })
 }
 
-/// What a file says and does not count, since a stronger one says it, too.
+/// A key whose value in one file is overridden by a file of higher precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replaced {
-    /// The key, or the list.
+    /// The dotted key, or the name of a list such as `window`.
     pub key: &'static str,
-    /// Where.
+    /// The location of the overridden value.
     pub place: Place,
-    /// The place that counts, or replaces this one at least.
+    /// The location of the overriding value, which a later file may override in turn.
     pub by: Place,
 }
 
@@ -284,6 +287,6 @@ impl fmt::Display for Replaced {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { key, place, by } = self;
         let (file, other) = (place.file.display(), by.file.display());
-        write!(out, "{file}:{}: {key} does not count: {other}:{} is stronger", place.line, by.line)
+        write!(out, "{file}:{}: {key} is overridden by {other}:{}", place.line, by.line)
     }
 }

@@ -1,4 +1,5 @@
-//! Which files there are, and which is stronger. The only part that reads configuration files.
+//! Finds the configuration files and reads them in order of precedence. No other module reads
+//! configuration files.
 
 use std::{
     collections::BTreeMap,
@@ -11,9 +12,9 @@ use std::{
 
 use super::error::{ConfigError, Kind};
 
-/// Where values come from, the weakest first. Drop-ins (`*.toml` in a `conf.d`) are sorted by file
-/// name across the three directories; of several with one name, only the one in the strongest
-/// directory is read. The manual lists exactly this, by a test.
+/// The sources of configuration values, lowest precedence first. Drop-ins (`*.toml` in a `conf.d`)
+/// are sorted by file name across the three directories. If several drop-ins have the same name,
+/// only the one in the last directory is read. A test checks that the manual has exactly this list.
 pub const PRECEDENCE: [&str; 6] = [
     "the values built into the program",
     "/usr/lib/lockkeeper/lockkeeper.toml",
@@ -23,26 +24,27 @@ pub const PRECEDENCE: [&str; 6] = [
     "/run/lockkeeper/conf.d/*.toml",
 ];
 
-/// What the package brings, below the root: each key with its built-in value.
+/// The file that the package ships, relative to the root. It lists each key with its default.
 pub(super) const BUILT_IN: &str = "usr/lib/lockkeeper/lockkeeper.toml";
 
-/// A file larger than this is no configuration.
+/// Configuration files larger than this many bytes are rejected.
 const LARGEST_FILE: u64 = 1 << 20;
 
-/// A file and what is in it.
+/// The path and content of one configuration file.
 pub(super) struct Layer {
     pub(super) path: Arc<Path>,
     pub(super) text: String,
 }
 
-/// Every file below `root`, the weakest first. What cannot be read is an error; what does not exist
-/// is not.
+/// Reads all configuration files under `root`, lowest precedence first. An unreadable file is an
+/// error, but a missing file is not.
 pub(super) fn read(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<Layer> {
     let paths: Vec<PathBuf> = main(root).chain(drop_ins(root, errors)).collect();
     paths.iter().filter_map(|path| read_one(path, errors)).collect()
 }
 
-/// The same as if there were one more drop-in of the administrator's.
+/// Like [`read_layers`], but as if `/etc/lockkeeper/conf.d` also held a drop-in called `name` with
+/// the content `text`.
 pub(super) fn read_with(
     root: &Path,
     name: &str,
@@ -65,16 +67,16 @@ pub(super) fn read_with(
     paths.iter().filter_map(layer).collect()
 }
 
-/// The files that are no drop-ins, the weakest first.
+/// Returns the existing configuration files other than drop-ins, lowest precedence first.
 fn main(root: &Path) -> impl Iterator<Item = PathBuf> {
     let main = [BUILT_IN, "etc/lockkeeper/lockkeeper.toml"];
     main.map(|path| root.join(path)).into_iter().filter(|path| {
-        // A dangling link is there, and is an error when it is read.
+        // Keep dangling symlinks, so that reading them reports an error.
         fs::symlink_metadata(path).map_or_else(|error| !missing(&error), |_| true)
     })
 }
 
-/// One file, which must exist.
+/// Reads one configuration file. A missing file is an error.
 pub(super) fn read_one(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Layer> {
     let layer = Layer { path: Arc::from(path), text: String::new() };
     match read_text(path) {
@@ -86,8 +88,9 @@ pub(super) fn read_one(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Lay
     }
 }
 
-/// The drop-ins: by file name, each from the strongest directory that has it. An empty file, or a
-/// link to /dev/null, therefore masks a weaker one without a rule of its own.
+/// Returns the drop-ins sorted by file name, taking each name from the directory with the highest
+/// precedence. Masking with an empty file or a symlink to `/dev/null` therefore needs no special
+/// case.
 fn drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     for directory in ["usr/lib/lockkeeper/conf.d", "etc/lockkeeper/conf.d", "run/lockkeeper/conf.d"]
@@ -107,7 +110,8 @@ fn drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
     by_name.into_values().collect()
 }
 
-/// Names of drop-ins in a directory; neither hidden files nor the copies that editors leave.
+/// Lists the `*.toml` files in a directory, which skips editor backups. Hidden files are skipped
+/// too.
 fn names(directory: &Path) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -121,7 +125,7 @@ fn names(directory: &Path) -> io::Result<Vec<OsString>> {
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
-    // Looked at first: opening a FIFO would wait, and a device never ends.
+    // Check the file type first: opening a FIFO would block, and reading a device may never end.
     let found = fs::metadata(path).map_err(|error| error.to_string())?;
     let kind = found.file_type();
     if kind.is_char_device()
@@ -130,7 +134,7 @@ fn read_text(path: &Path) -> Result<String, String> {
         return Ok(String::new());
     }
     if !kind.is_file() {
-        let what = if kind.is_dir() { "a directory" } else { "not a file" };
+        let what = if kind.is_dir() { "a directory" } else { "not a regular file" };
         return Err(format!("it is {what}"));
     }
     if found.len() > LARGEST_FILE {
@@ -139,14 +143,14 @@ fn read_text(path: &Path) -> Result<String, String> {
     decoded(&fs::read(path).map_err(|error| error.to_string())?)
 }
 
-/// What a file says, also with the marks that editors of other systems put before it. In a line that is a comment
-/// only, any bytes will do.
+/// Decodes a file as UTF-8 or, after a UTF-16 byte order mark, as UTF-16. Strips a UTF-8 byte order
+/// mark. Lines that contain only a comment may be in any encoding.
 fn decoded(bytes: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
         let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.ok_or_else(|| "it begins as UTF-16, and is none: save it as UTF-8".to_owned())
+        text.ok_or_else(|| "it has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8".to_owned())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => return wide(rest, u16::from_le_bytes),
@@ -161,7 +165,7 @@ fn decoded(bytes: &[u8]) -> Result<String, String> {
             Err(_) if line.trim_ascii_start().starts_with(b"#") => {
                 text.push_str(&String::from_utf8_lossy(line));
             }
-            Err(_) => return Err(format!("line {} is not UTF-8: save it as that", number + 1)),
+            Err(_) => return Err(format!("line {} is not valid UTF-8: save the file as UTF-8", number + 1)),
         }
     }
     Ok(text)

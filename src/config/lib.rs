@@ -1,12 +1,13 @@
-//! Configuration: what the files say, what the layers add up to, what the program may rely on.
+//! Loads the configuration: parses each TOML file, merges the files by precedence, and validates
+//! the result.
 //!
 //! ```text
-//! files ─► Fragment (one file, each value with its place) ─► Merged (all layers) ─► Settings
+//! files ─► Fragment (one file) ─► MergedConfig (all files) ─► Settings (validated)
 //! ```
 //!
-//! [`load`] reads a machine's files, [`load_file`] one file over the built-in values. Both collect
-//! every error of every file. `keys` is the one list of what can be configured; `layers` the one
-//! list of where it is read from.
+//! [`load`] reads all of a machine's files, and [`load_file`] reads a single file on top of the
+//! defaults. Both report all errors at once. The `keys` module defines every configuration key, and
+//! `layers` defines which files are read.
 
 mod address;
 mod choices;
@@ -47,31 +48,31 @@ pub use zones::{SystemZone, system_zone};
 
 pub use keys::Replaced;
 
-use keys::Merged;
+use keys::MergedConfig;
 use layers::Layer;
 use zones::Zones;
 
-/// A good configuration, and where each part of it comes from.
+/// A valid configuration, with the origin of each value.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// What the program may rely on.
     pub settings: Settings,
-    /// Every key with its value and origin, in the order of the manual.
+    /// Every key with its effective value and origin, in the order of the manual.
     pub keys: Vec<Effective>,
-    /// The files that were read, weakest first. Masked and missing ones are not among them.
+    /// The files that were read, lowest precedence first. Excludes masked and missing files.
     pub files: Vec<PathBuf>,
-    /// What they say in vain.
+    /// Keys that one file sets and a file of higher precedence overrides.
     pub replaced: Vec<Replaced>,
-    /// The contents of `files`.
+    /// The contents of the files that were read, for evaluating them again later.
     pub sources: Sources,
 }
 
-/// The paths and contents of a configuration's files, as they were read; the weakest first.
+/// The path and content of each configuration file as it was read, lowest precedence first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sources(Vec<(String, String)>);
 
 impl Sources {
-    /// Evaluates the contents again, in the present time zone of the machine at `root`. Reads no configuration file.
+    /// Evaluates the saved file contents again, using the current time zone of the machine at
+    /// `root`. Does not read any configuration file.
     pub fn evaluate(&self, root: &Path) -> Result<Loaded, ConfigErrors> {
         let layer = |(path, text): &(String, String)| Layer {
             path: Path::new(path).into(),
@@ -82,23 +83,24 @@ impl Sources {
     }
 }
 
-/// Reads the configuration of the machine whose root directory is `root` (`/`, except in tests).
-/// Files that do not exist are fine.
+/// Loads the configuration of the machine whose root directory is `root` (`/`, except in tests).
+/// Missing files are not an error.
 pub fn load(root: &Path) -> Result<Loaded, ConfigErrors> {
     let mut errors = Vec::new();
     let layers = layers::read(root, &mut errors);
     assemble(&layers, &Zones::new(root), errors)
 }
 
-/// Reads one file, which must exist, over the built-in values, as if no other were there.
+/// Loads a single file on top of the defaults, ignoring all other configuration files. The file
+/// must exist.
 pub fn load_file(path: &Path) -> Result<Loaded, ConfigErrors> {
     let mut errors = Vec::new();
     let layers: Vec<Layer> = layers::read_one(path, &mut errors).into_iter().collect();
     assemble(&layers, &Zones::new(Path::new("/")), errors)
 }
 
-/// Reads the configuration below `root` as if there were one more drop-in, `name`, in its
-/// /etc/lockkeeper/conf.d.
+/// Loads the configuration under `root` as if `/etc/lockkeeper/conf.d` also held a drop-in called
+/// `name` with the content `text`.
 pub fn load_with(root: &Path, name: &str, text: &str) -> Result<Loaded, ConfigErrors> {
     let mut errors = Vec::new();
     let layers = layers::read_with(root, name, text, &mut errors);
@@ -110,7 +112,7 @@ fn assemble(
     zones: &Zones,
     mut errors: Vec<ConfigError>,
 ) -> Result<Loaded, ConfigErrors> {
-    let (mut merged, mut replaced) = (Merged::built_in(), Vec::new());
+    let (mut merged, mut replaced) = (MergedConfig::built_in(), Vec::new());
     for layer in layers {
         let (fragment, found) = fragment::read(&layer.path, &layer.text, zones);
         errors.extend(found);
@@ -121,8 +123,8 @@ fn assemble(
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
-    // What is built in is there to be replaced.
-    replaced.retain(|one| !one.place.file.ends_with(layers::BUILT_IN));
+    // The shipped file only repeats the defaults, so overriding it is not worth reporting.
+    replaced.retain(|key| !key.location.file.ends_with(layers::BUILT_IN));
     let keys = merged.effective();
     let files = files.into_iter().map(Path::to_owned).collect();
     let source = |layer: &Layer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
@@ -131,7 +133,7 @@ fn assemble(
 }
 
 impl Loaded {
-    /// Where the value of `key` comes from; `None` for a key that does not exist.
+    /// Returns the origin of the value of `key`, or `None` for an unknown key.
     #[must_use]
     pub fn origin(&self, key: &str) -> Option<&Origin> {
         self.keys.iter().find(|effective| effective.key == key).map(|effective| &effective.origin)

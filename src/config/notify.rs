@@ -1,4 +1,4 @@
-//! `[notify]`, which is the same for the agent and the hub.
+//! The `[notify]` section, which configures notifications for both the agent and the hub.
 
 use std::path::PathBuf;
 
@@ -17,33 +17,33 @@ use super::{
     value::{Complaint, parsed},
 };
 
-/// Which messages are sent, and where to.
+/// `[notify]`: which notifications are sent, and where to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notify {
     /// A file with the webhook's URL, which is a secret.
     pub webhook_url_file: Option<PathBuf>,
-    /// The built-in template.
+    /// Selects the built-in template for the webhook's body.
     pub webhook_format: WebhookFormat,
-    /// A template to use instead.
+    /// A file with a custom template for the webhook's body, which overrides `webhook_format`.
     pub webhook_template_file: Option<PathBuf>,
     /// A file with a bearer token for the webhook.
     pub webhook_token_file: Option<PathBuf>,
     /// A file with the URL of a dead man's switch.
     pub ping_url_file: Option<PathBuf>,
-    /// The CAs of both servers, instead of the system's.
+    /// CA certificates for the webhook and ping servers, used instead of the system's.
     pub ca_file: Option<PathBuf>,
-    /// Recipients of mail.
+    /// The recipients of notification mail.
     pub mail_to: Vec<String>,
-    /// Its sender.
+    /// The sender address of notification mail.
     pub mail_from: Option<String>,
-    /// A link at the end of each message; may be empty.
+    /// A link that is appended to each notification; may be empty.
     pub page_url: String,
-    /// `unchecked_after` and the digest's keys.
+    /// When to send digests, and when to report a machine that has had no successful update check.
     pub wishes: Wishes,
 }
 
 impl Notify {
-    /// The ways that are set up.
+    /// Returns the notification transports (webhook, mail, ping) that are configured.
     #[must_use]
     pub fn ways(&self) -> Vec<Way> {
         let all = [
@@ -56,7 +56,7 @@ impl Notify {
 }
 
 impl WebhookFormat {
-    /// Its template.
+    /// Returns the built-in body template for this format.
     #[must_use]
     pub const fn template(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ pub(super) fn address(text: &str) -> Result<(), Complaint> {
     Err((format!("{text:?} is not a mail address"), Some(help.to_owned())))
 }
 
-/// Empty for none.
+/// Reads `notify.mail_from`. An empty string means unset.
 pub(super) fn sender(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     parsed(reader, key, node, |text| {
         if text.is_empty() { Ok(String::new()) } else { address(text).map(|()| text.to_owned()) }

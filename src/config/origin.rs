@@ -1,31 +1,31 @@
-//! Where a value comes from.
+//! Tracks the origin of each configuration value, for error messages and `config show --origin`.
 
 use std::{fmt, path::Path, sync::Arc};
 
-/// A place in a configuration file.
+/// A line and column in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// The file.
     pub file: Arc<Path>,
-    /// Line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// Column in characters, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
 }
 
-/// Where a value comes from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// No file says anything.
+    /// The built-in default: no file sets the key.
     BuiltIn,
-    /// A file says so.
+    /// The value is set at this location in a configuration file.
     File(Place),
-    /// No file names a time zone: the machine's own, and how that was found.
+    /// The system time zone, used because no file sets one. The string describes how it was
+    /// determined.
     SystemZone(String),
 }
 
 impl Origin {
-    /// The place in a file, if it is one.
+    /// Returns the location of the value if it comes from a file.
     #[must_use]
     pub fn place(&self) -> Option<&Place> {
         match self {
@@ -41,7 +41,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// `file:line`, or what else it is.
+/// Formats the origin as `file:line`, `built-in`, or the source of the system time zone.
 impl fmt::Display for Origin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -52,7 +52,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value and where it comes from.
+/// A configuration value together with its origin.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Located<T> {
     pub(super) value: T,
@@ -76,7 +76,8 @@ impl<'a> Lines<'a> {
         Self { file: file.clone(), text }
     }
 
-    /// The place of a byte offset; one past the end is the end.
+    /// Returns the line and column of a byte offset. Offsets past the end of the text map to the
+    /// end.
     pub(super) fn place(&self, offset: usize) -> Place {
         let mut offset = offset.min(self.text.len());
         while !self.text.is_char_boundary(offset) {

@@ -1,4 +1,4 @@
-//! The entries of the list `[[probe]]`: what a healthy machine answers to.
+//! Parses `[[probe]]` entries: HTTP, TCP or command checks that a machine must pass to be healthy.
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -15,43 +15,42 @@ use super::{
     value::{self, Complaint, between, parsed, texts},
 };
 
-/// A probe takes this long where nothing is said of it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(120);
-/// Statuses of HTTP that are good where nothing is said of them.
+/// The HTTP status codes that count as success if a probe does not set `status`.
 const GOOD: RangeInclusive<u16> = 200..=299;
 
-/// `[[probe]]`: a healthy machine answers to it.
+/// `[[probe]]`: a check that the machine must pass to be healthy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Probe {
-    /// `name`: `^[a-zA-Z0-9._-]+$`, each once.
+    /// The probe's unique name, matching `^[a-zA-Z0-9._-]+$`.
     pub name: String,
-    /// What is asked.
     pub target: Target,
-    /// `timeout`: an answer must be there by then (default 5s).
+    /// The probe fails if it takes longer than this (default 5s).
     pub timeout: Duration,
 }
 
-/// What a probe asks.
+/// The URL, address or command that a health probe tests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Target {
-    /// `http`: whether a GET is answered well.
+    /// `http`: succeeds if a GET request returns one of the expected status codes.
     Http {
-        /// `http://` or `https://`
+        /// An `http://` or `https://` URL.
         url: String,
-        /// `status`: what is well (default 200 to 299).
+        /// The status codes that count as success (default 200 to 299).
         status: RangeInclusive<u16>,
-        /// `ca_file`: the authorities its certificate may be of (default: those the system trusts).
+        /// CA certificates for verifying the server (default: the system's trust store).
         ca_file: Option<PathBuf>,
     },
-    /// `tcp`: whether a connection is taken at `HOST:PORT`.
+    /// `tcp`: succeeds if a connection to `HOST:PORT` is accepted.
     Tcp(String),
-    /// `command`: whether a program ends with status 0. The whole path, and arguments.
+    /// `command`: succeeds if the program exits with status 0. Holds the program's absolute path
+    /// and its arguments.
     Command(Vec<String>),
 }
 
-/// What a `[[probe]]` says.
+/// A parsed `[[probe]]` entry, with the origin of each value.
 #[derive(Clone)]
 pub(super) struct ProbeEntry {
     pub(super) name: Located<String>,
@@ -100,7 +99,7 @@ impl ProbeEntry {
     }
 }
 
-/// Reads one `[[probe]]`.
+/// Reads one `[[probe]]` entry.
 pub(super) fn probe(
     reader: &mut Reader<'_>,
     key: &str,
@@ -128,8 +127,9 @@ pub(super) fn probe(
     Some(ProbeEntry { name, http, status, ca_file, tcp, command, timeout, target })
 }
 
-/// The one thing that is asked.
-#[expect(clippy::too_many_arguments, reason = "each key is one")]
+/// Builds a probe's target. Reports an error unless exactly one of `http`, `tcp` and `command` is
+/// set and the other keys apply to it.
+#[expect(clippy::too_many_arguments, reason = "one argument per key of the entry")]
 fn target(
     reader: &mut Reader<'_>,
     key: &str,
@@ -153,17 +153,17 @@ fn target(
         (None, Some(address), None) => Target::Tcp(address.clone()),
         (None, None, Some(argv)) => Target::Command(argv.clone()),
         _ => {
-            complain("", "does not ask exactly one thing", "write one of http, tcp and command");
+            complain("", "needs exactly one target", "set one of http, tcp and command");
             return None;
         }
     };
     let url = http.value.as_deref().unwrap_or_default();
     if url.is_empty() && status.origin.place().is_some() {
-        complain("status", "is of no use without http", "leave it out");
+        complain("status", "has no effect without http", "remove this key");
         return None;
     }
     if ca_file.value.is_some() && !url.starts_with("https://") {
-        complain("ca_file", "is of no use without https", "write https:// there, or leave it out");
+        complain("ca_file", "has no effect without https", "use an https:// URL, or remove this key");
         return None;
     }
     Some(target)
@@ -175,12 +175,12 @@ fn read_name(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Stri
         if !text.is_empty() && text.len() <= 64 && text.bytes().all(good) {
             return Ok(text.to_owned());
         }
-        let help = "at most 64 letters, digits, \".\", \"_\" and \"-\"".to_owned();
-        Err((format!("{text:?} cannot be the name of a probe"), Some(help)))
+        let help = "use at most 64 letters, digits, \".\", \"_\" and \"-\"".to_owned();
+        Err((format!("{text:?} is not a valid probe name"), Some(help)))
     })
 }
 
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 fn read_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
     parsed(reader, key, node, |text| {
         let good = |url: &url::Url| {
@@ -192,12 +192,12 @@ fn read_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Optio
         if text.contains("://") && url::Url::parse(text).is_ok_and(|url| good(&url)) {
             return Ok(Some(text.to_owned()));
         }
-        let help = "write such as \"http://127.0.0.1:8080/healthz\"".to_owned();
-        Err((format!("{text:?} is not a URL of HTTP"), Some(help)))
+        let help = "write a URL such as \"http://127.0.0.1:8080/healthz\"".to_owned();
+        Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(help)))
     })
 }
 
-/// `200`, or `"200-399"`.
+/// Reads a probe's `status`: one code such as `200`, or a range such as `"200-399"`.
 fn read_status(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Status> {
     if let DeValue::Integer(_) = node.get_ref() {
         let status = value::count(100, 599)(reader, key, node)?;
@@ -207,7 +207,7 @@ fn read_status(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<St
     parsed(reader, key, node, |text| {
         let bad = || -> Complaint {
             let help = "write a status such as 204, or a range such as \"200-399\"".to_owned();
-            (format!("{text:?} is no status of HTTP"), Some(help))
+            (format!("{text:?} is not an HTTP status or range"), Some(help))
         };
         let number = |part: &str| {
             let digits = part.len() == 3 && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -220,7 +220,7 @@ fn read_status(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<St
     })
 }
 
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 fn read_address(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
     parsed(reader, key, node, |text| {
         if address::is_address(text) {
@@ -231,26 +231,26 @@ fn read_address(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<O
     })
 }
 
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 fn read_command(
     reader: &mut Reader<'_>,
     key: &str,
     node: &Node<'_>,
 ) -> Option<Option<Vec<String>>> {
     let no_zero = |text: &str| {
-        let complaint = || (format!("{text:?} cannot be an argument"), None);
+        let complaint = || (format!("argument {text:?} contains a NUL character"), None);
         if text.contains('\0') { Err(complaint()) } else { Ok(()) }
     };
     let argv = texts(no_zero)(reader, key, node)?;
     if argv.first().is_some_and(|program| program.starts_with('/')) {
         return Some(Some(argv));
     }
-    let help = "write the program's whole path first: [\"/usr/local/bin/check-db\", \"--fast\"]";
+    let help = "write a list such as [\"/usr/local/bin/check-db\", \"--fast\"]";
     reader.complain(
         Kind::BadValue,
         key,
         node,
-        "names no program by its whole path",
+        "must begin with the absolute path of a program",
         help.to_owned(),
     );
     None
@@ -263,7 +263,7 @@ impl Show for Status {
     }
 }
 
-/// Unset is empty.
+/// An unset command is shown as an empty list.
 impl Show for Option<Vec<String>> {
     fn show(&self) -> Value {
         self.clone().unwrap_or_default().show()

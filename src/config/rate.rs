@@ -1,6 +1,6 @@
-//! Rates as people write them: `500kB/s`, `2MiB/s`, `10Mbit/s`.
+//! Parses and formats download rates: `500kB/s`, `2MiB/s`, `10Mbit/s`.
 
-/// Unit names with the bytes a second that each stands for, the largest of each family first.
+/// Rate units and their values in bytes per second, largest first within each family.
 const UNITS: [(&str, u64); 7] = [
     ("GiB/s", 1 << 30),
     ("MiB/s", 1 << 20),
@@ -10,29 +10,30 @@ const UNITS: [(&str, u64); 7] = [
     ("kB/s", 1_000),
     ("Mbit/s", 125_000),
 ];
-/// With less, what is fetched would be out of date before it is there.
+/// The lowest allowed download rate. At a lower rate, downloads would be outdated before they
+/// finish.
 const LEAST: u64 = 64 << 10;
 
-/// Bytes a second; at least 64 KiB.
+/// A download rate in bytes per second; at least 64 KiB/s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate(u64);
 
-/// Why a text is not a rate.
+/// The reason why a string is not a valid download rate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RateError {
-    /// No whole number, or no unit that is known.
-    #[error("is no rate")]
+    /// The string is not an integer followed by a known unit.
+    #[error("is not a valid rate")]
     NoRate,
-    /// Nothing would ever arrive.
-    #[error("is too slow; at least \"64KiB/s\"")]
+    /// The rate is below the minimum of 64 KiB/s.
+    #[error("is below the minimum of \"64KiB/s\"")]
     TooSlow,
-    /// More than can be counted.
-    #[error("is too much")]
+    /// The rate overflows a `u64` of bytes per second.
+    #[error("is too large")]
     TooMuch,
 }
 
 impl Rate {
-    /// Parses a whole number with a unit.
+    /// Parses an integer followed by a unit, such as `2MiB/s`.
     pub fn parse(text: &str) -> Result<Self, RateError> {
         let text = text.trim_ascii();
         let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
@@ -49,14 +50,13 @@ impl Rate {
         }
     }
 
-    /// The same in bytes a second.
     #[must_use]
     pub const fn bytes(self) -> u64 {
         self.0
     }
 }
 
-/// The same form back, in the largest unit that it is a whole number of.
+/// Formats the rate in the largest unit that divides it exactly.
 impl std::fmt::Display for Rate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match UNITS.iter().find(|(_, size)| self.0.is_multiple_of(*size)) {

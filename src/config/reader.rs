@@ -1,4 +1,5 @@
-//! Reads values from a TOML file and collects the mistakes, each with its place.
+//! Reads values from a parsed TOML file and collects errors with their locations. Used for both the
+//! agent's and the hub's configuration.
 
 use std::{path::Path, sync::Arc};
 
@@ -14,18 +15,18 @@ use super::{
     zones::Zones,
 };
 
-/// A value with its place.
+/// A TOML value with its byte range in the file.
 pub(super) type Node<'t> = Spanned<DeValue<'t>>;
 
-/// Reads the parts of one file and remembers what is wrong with them.
+/// Reads values from one configuration file and collects the errors in them.
 pub(super) struct Reader<'a> {
     lines: Lines<'a>,
     pub(super) zones: &'a Zones,
     errors: Vec<ConfigError>,
 }
 
-/// Hands the table that `text`, the content of `file`, is to `walk`, and answers every mistake, in
-/// order.
+/// Parses `text`, the content of `file`, and passes the top-level table to `walk`. Returns the
+/// syntax errors and the errors that `walk` reported, sorted by location.
 pub(super) fn parse(
     file: &Arc<Path>,
     text: &str,
@@ -46,7 +47,7 @@ pub(super) fn parse(
     errors
 }
 
-/// Not a consequence of a part that could not be parsed.
+/// Returns whether `error` is a real error, and not a side effect of a syntax error in the file.
 fn is_reliable(error: &ConfigError, broken: &[ConfigError]) -> bool {
     let line = |error: &ConfigError| error.place.as_ref().map(|place| place.line);
     error.kind != Kind::MissingKey && broken.iter().all(|other| line(other) != line(error))
@@ -68,7 +69,7 @@ fn syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> Config
 }
 
 impl Reader<'_> {
-    /// A value read by `read`, with where it is.
+    /// Reads a value with `read`, and attaches its location in the file.
     pub(super) fn located<T>(
         &mut self,
         key: &str,
@@ -79,7 +80,7 @@ impl Reader<'_> {
         Some(Located { value, origin: Origin::File(self.lines.place(node.span().start)) })
     }
 
-    /// Something is wrong with the value of `key`.
+    /// Records an error about the value of `key`.
     pub(super) fn complain(
         &mut self,
         kind: Kind,
@@ -92,7 +93,7 @@ impl Reader<'_> {
         self.push(place, kind, key, problem.into(), help.into());
     }
 
-    /// `key` needs a value of another type.
+    /// Records that the value of `key` has the wrong type.
     pub(super) fn wrong_type(
         &mut self,
         key: &str,
@@ -112,7 +113,7 @@ impl Reader<'_> {
         self.complain(Kind::WrongType, key, node, format!("needs {needed}, found {found}"), help);
     }
 
-    /// `path`, whose last part is written at `name`, is no key.
+    /// Records that `path` is an unknown key. The error points at `name`, the key's last component.
     pub(super) fn unknown(&mut self, name: &Spanned<DeString<'_>>, path: &str, help: String) {
         let place = self.lines.place(name.span().start);
         self.push(place, Kind::UnknownKey, path, "unknown key".to_owned(), Some(help));
@@ -123,7 +124,8 @@ impl Reader<'_> {
         self.errors.push(ConfigError { file, place: Some(place), key, kind, problem, help });
     }
 
-    /// A list of tables, as `[[key]]` or in line. `None` if any entry is wrong.
+    /// Reads an array of tables, written as `[[key]]` or inline. Returns `None` if any entry is
+    /// invalid.
     pub(super) fn list<T>(
         &mut self,
         key: &str,
@@ -131,7 +133,7 @@ impl Reader<'_> {
         read: impl Fn(&mut Self, &str, &Node<'_>, &DeTable<'_>) -> Option<T>,
     ) -> Option<Located<Vec<T>>> {
         let DeValue::Array(array) = node.get_ref() else {
-            let help = format!("write [[{key}]], with two brackets, above each");
+            let help = format!("write [[{key}]], with double brackets, above each entry");
             self.wrong_type(key, node, "a list of tables", Some(help));
             return None;
         };
@@ -143,7 +145,7 @@ impl Reader<'_> {
             self.wrong_type(&key, node, "a table", None);
             None
         };
-        // All are read, so that all mistakes are found.
+        // Read every entry before failing, so that all errors are reported.
         let entries: Vec<Option<T>> = array.iter().enumerate().map(read_one).collect();
         let value = entries.into_iter().collect::<Option<Vec<T>>>()?;
         Some(Located { value, origin: Origin::File(self.lines.place(node.span().start)) })

@@ -1,4 +1,5 @@
-//! Validated settings: what the rest of the program may rely on.
+//! The validated settings that the rest of lockkeeper uses, with one struct per configuration
+//! section. Fields are named after their configuration keys unless noted.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -22,104 +23,86 @@ use lockkeeper_core::{
 
 use super::{notify::Notify, probes::Probe, rate::Rate};
 
-/// Everything configurable, validated.
+/// The complete, validated configuration of a machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// `strategy`
     pub strategy: Strategy,
-    /// `[check]`
     pub check: Check,
-    /// `[channel]`: the release channel that this node follows; `None` by default.
+    /// The release channel that this node follows; `None` by default.
     pub channel: Option<Channel>,
-    /// `[download]`
     pub download: Download,
-    /// `[lock]`
     pub lock: Lock,
-    /// `[etcd]`
     pub etcd: Etcd,
-    /// `[fleet]`: what becomes of machines that are not heard, with strategy `etcd-lock`. `forget_after`
-    /// (default 30d) and `free_slots_after` (default never); 0s is never.
+    /// `[fleet]`: how to treat machines that have stopped reporting, with strategy `etcd-lock`. The
+    /// keys are `forget_after` (default 30d) and `free_slots_after` (default never); 0s means
+    /// never.
     pub fleet: Rules,
-    /// `[fleet_lock]`
     pub fleet_lock: FleetLock,
-    /// `[notify]`
     pub notify: Notify,
-    /// `[blockers]`
     pub blockers: Blockers,
-    /// `[drain]`
     pub drain: Drain,
-    /// `[balancer]`
     pub balancer: Balancer,
-    /// `[hooks]`
     pub hooks: Hooks,
-    /// `[reboot]`
     pub reboot: Reboot,
-    /// `[verify]`
     pub verify: Verify,
-    /// `[[probe]]`
+    /// The `[[probe]]` entries.
     pub probes: Vec<Probe>,
-    /// `[schedule]`, `[[window]]`, `[[freeze]]`
+    /// The `[schedule]` section, combined with the `[[window]]` and `[[freeze]]` entries.
     pub schedule: Schedule,
-    /// `[packages]`
     pub packages: Packages,
-    /// `[canary]`
     pub canary: Canary,
-    /// `[services]`
     pub services: Services,
-    /// `[workloads]`
     pub workloads: Workloads,
-    /// `[containers]`
     pub containers: Containers,
-    /// `[slots]`
     pub slots: Slots,
 }
 
-/// `[check]`: asking the channel.
+/// `[check]`: when to check for updates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Check {
-    /// `first`: first check this long after the agent starts (default 7m).
+    /// The delay between the agent's start and the first update check (default 7m).
     pub first: Duration,
-    /// `interval`: time between checks (default 45m; at least 10s).
+    /// The time between update checks (default 45m; at least 10s).
     pub interval: Duration,
-    /// `spread`: each delay varies by up to this much either way, but is never negative (default 5m;
-    /// at most `interval`; may be more than `first`).
+    /// The maximum jitter that is added to or subtracted from each check delay (default 5m; at most
+    /// `interval`). It may exceed `first`, but a delay is never negative.
     pub spread: Duration,
 }
 
-/// `[channel]`: what this node should run is what a release says (docs/channels.md).
+/// `[channel]`: the release channel that determines this node's software (docs/channels.md).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Channel {
-    /// `name`: the channel (`stable`).
+    /// The channel's name, such as `stable`.
     pub name: String,
-    /// `urls`: where it is, the best mirror first; at least one.
+    /// The channel's mirrors, preferred mirror first; at least one.
     pub urls: Vec<Url>,
-    /// `root`: the file with the root of trust to begin with (default
+    /// The file with the channel's initial root of trust (default
     /// `/etc/lockkeeper/channel.root.json`).
     pub root: PathBuf,
-    /// `ca_file`: the authority of the servers' certificates (default: those the system trusts).
+    /// CA certificates for verifying the channel's servers (default: the system's trust store).
     pub ca_file: Option<PathBuf>,
-    /// `graph_url`, `omaha_url`: a server that says what may come next (default none).
+    /// From `graph_url` or `omaha_url`: an optional server that decides which release may be
+    /// installed next.
     pub pacer: Option<Pacer>,
-    /// `within`: the releases that this node may have (default: all).
+    /// The range of release versions that this node may install (default: all).
     pub within: Option<VersionReq>,
 }
 
-/// A server that says which release may come next.
+/// An update server that paces a rollout by deciding which release may be installed next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Pacer {
-    /// `graph_url`: one of the Cincinnati protocol.
+    /// A server that uses the Cincinnati protocol, from `graph_url`.
     Graph(Url),
-    /// One of the Omaha protocol.
+    /// A server that uses the Omaha protocol.
     Omaha {
-        /// `omaha_url`: its address.
+        /// The Omaha server's URL, from `omaha_url`.
         url: Url,
-        /// `omaha_app`: the application's id there.
+        /// The application id on the Omaha server, from `omaha_app`.
         app: String,
     },
 }
 
 impl Pacer {
-    /// Where it is.
     #[must_use]
     pub const fn url(&self) -> &Url {
         match self {
@@ -128,36 +111,37 @@ impl Pacer {
     }
 }
 
-/// `[download]`: how what is needed is fetched.
+/// `[download]`: restrictions on downloads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Download {
-    /// `limit`: package lists, packages and channels are fetched at no more than this rate, each (default:
-    /// as fast as they come). Images are not.
+    /// The maximum download rate, applied separately to package lists, packages and channel files
+    /// (default: unlimited). Image downloads are not limited.
     pub limit: Option<Rate>,
-    /// `on_metered`: what becomes of downloads over a metered connection (default `go`).
+    /// Whether to download over a metered connection (default `go`).
     pub on_metered: Metered,
 }
 
 /// `[lock]`: the reboot lock.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Lock {
-    /// `group`: one or several (at most [`MOST_GROUPS`](lockkeeper_core::lock::semaphore::MOST_GROUPS)), each
-    /// `^[a-zA-Z0-9.-]+$` (default `default`). Sorted.
+    /// From `group`: the lock groups of this node, sorted (default `default`). Each name matches
+    /// `^[a-zA-Z0-9.-]+$`, and there are at most `MAX_GROUPS_PER_NODE`.
     pub groups: Vec<String>,
-    /// `settle`: nobody is admitted for this long after an unlock (default 0s; etcd's minimum lease
-    /// is about 2 s).
+    /// How long to wait after a slot is released before admitting the next node (default 0s).
+    /// etcd's minimum lease is about 2s.
     pub settle: Duration,
-    /// `expected`: this node should not need a slot for longer than this (default 1h); whoever waits
-    /// marks it as overdue then.
+    /// How long this node is expected to hold a lock slot at most (default 1h). After that, waiting
+    /// nodes mark it as overdue.
     pub expected: Duration,
-    /// `on_overdue`: what this node does about an overdue holder before it (default `wait`).
+    /// How this node treats an overdue slot holder while waiting for the lock (default `wait`).
     pub on_overdue: OnOverdue,
-    /// `max_quarantined`: with `quarantine`, so many overdue holders are passed by (default 1).
+    /// With `on_overdue = "quarantine"`, the maximum number of overdue slot holders that this node
+    /// disregards (default 1).
     pub max_quarantined: u32,
 }
 
 impl Lock {
-    /// So many overdue holders do not count for this node.
+    /// Returns how many overdue slot holders this node may disregard when it takes the lock.
     #[must_use]
     pub const fn quarantine(&self) -> u32 {
         match self.on_overdue {
@@ -167,186 +151,193 @@ impl Lock {
     }
 }
 
-/// `[etcd]`: used with strategy `etcd-lock`.
+/// `[etcd]`: the connection to etcd, used with strategy `etcd-lock`.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Etcd {
-    /// `endpoints`: `http://host:port` or `https://host:port`, not mixed, at least one (default
+    /// At least one etcd URL, either all `http://host:port` or all `https://host:port` (default
     /// `http://127.0.0.1:2379`).
     pub endpoints: Vec<String>,
-    /// `prefix`: default `/lockkeeper/v1`.
+    /// The prefix of all of lockkeeper's keys in etcd (default `/lockkeeper/v1`).
     pub prefix: String,
-    /// `timeout`: deadline of one request (default 5s).
+    /// The timeout of a single etcd request (default 5s).
     pub timeout: Duration,
-    /// `ca_file`: the CA of etcd's certificates, set if and only if the endpoints are `https`.
+    /// The CA of etcd's certificates. Set if and only if the endpoints use `https`.
     #[serde(default)]
     pub ca_file: Option<PathBuf>,
-    /// `cert_file`: this node's certificate; set together with `key_file`.
+    /// This node's client certificate for etcd. Set together with `key_file`.
     #[serde(default)]
     pub cert_file: Option<PathBuf>,
-    /// `key_file`: its key.
+    /// The private key of the client certificate.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
-    /// `user`: etcd's name for this node; set together with `password_file`.
+    /// The etcd user that this node logs in as. Set together with `password_file`.
     #[serde(default)]
     pub user: Option<String>,
-    /// `password_file`: holds its password.
+    /// A file with the etcd user's password.
     #[serde(default)]
     pub password_file: Option<PathBuf>,
 }
 
-/// `[fleet_lock]`: used with strategy `fleet-lock`.
+/// `[fleet_lock]`: the connection to a FleetLock server, used with strategy `fleet-lock`.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct FleetLock {
-    /// `url`: the server's base URL, without the protocol's own paths; needed.
+    /// The FleetLock server's base URL, without the protocol's paths. Required with strategy
+    /// `fleet-lock`.
     pub url: String,
-    /// `token_file`: holds a token that the server wants.
+    /// A file with a bearer token for the FleetLock server.
     pub token_file: Option<PathBuf>,
-    /// `ca_file`: the authority of the server's certificate (default: those the system trusts).
+    /// CA certificates for verifying the FleetLock server (default: the system's trust store).
     pub ca_file: Option<PathBuf>,
-    /// `cert_file`: this node's certificate; set together with `key_file`.
+    /// This node's client certificate for the FleetLock server. Set together with `key_file`.
     pub cert_file: Option<PathBuf>,
-    /// `key_file`: its key.
+    /// The private key of the client certificate.
     pub key_file: Option<PathBuf>,
-    /// `interval`: time between two polls, where the server does not say (default 30s).
+    /// The time between requests for a slot, unless the server sends `Retry-After` (default 30s).
     pub interval: Duration,
-    /// `timeout`: deadline of one request (default 1m: poseidon's drains a node before it answers).
+    /// The timeout of a single request. The default is as long as 1m because Poseidon's FleetLock
+    /// server drains a node before it responds.
     pub timeout: Duration,
 }
 
-/// `[blockers]`: what is not disturbed.
+/// `[blockers]`: conditions that postpone an update cycle.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Blockers {
-    /// `users`: what logged-in users mean (default `warn`).
+    /// How logged-in users affect an update cycle (default `warn`).
     pub users: Users,
-    /// `notice`: how long before it is disturbed logged-in users are told (default 1m).
+    /// How long before the disruption logged-in users are warned (default 1m).
     pub notice: Duration,
-    /// `units`: nothing is begun while one of these runs (globs; default apt's daily work).
+    /// No cycle starts while a unit that matches one of these globs is running (default: apt's
+    /// daily services).
     pub units: Vec<String>,
-    /// `battery`: what running on battery means (default `ignore`).
+    /// Whether running on battery blocks an update cycle (default `ignore`).
     pub battery: Battery,
-    /// `alerts_url` and its neighbours: nothing is begun while alerts fire; `None` by default.
+    /// From the `alerts_*` keys: a server whose firing alerts block update cycles; `None` by
+    /// default.
     pub alerts: Option<Alerts>,
 }
 
-/// A Prometheus server that is asked for alerts.
+/// A Prometheus server that is queried for firing alerts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Alerts {
-    /// `alerts_url`: its base URL.
+    /// `alerts_url`: the Prometheus server's base URL.
     pub url: String,
-    /// `alerts_ignore`: names of alerts that do not count (globs; default none).
+    /// `alerts_ignore`: globs for the names of alerts that do not block a cycle (default none).
     pub ignore: Vec<String>,
-    /// `alerts_ca_file`: PEM file with the authority of its certificate.
+    /// `alerts_ca_file`: a PEM file with the CA of the Prometheus server's certificate.
     pub ca_file: Option<PathBuf>,
-    /// `alerts_token_file`: file with a bearer token.
+    /// `alerts_token_file`: a file with a bearer token for the Prometheus server.
     pub token_file: Option<PathBuf>,
 }
 
-/// `[drain]`
+/// `[drain]`: taking the node out of service before an update.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drain {
-    /// `wait`: time between publishing "draining" and the first disruption (default 5s).
+    /// The time between publishing "draining" and the first disruption (default 5s).
     pub wait: Duration,
 }
 
-/// `[balancer]`: what load balancers are told, with strategy `etcd-lock`.
+/// `[balancer]`: the information that this node publishes for load balancers, with strategy
+/// `etcd-lock`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Balancer {
-    /// `address`: where they reach this node (default: the address it reaches etcd from).
+    /// The address at which load balancers reach this node (default: the local address of its
+    /// connection to etcd).
     pub address: Option<String>,
 }
 
-/// `[hooks]`: the admin's own programs, at fixed points of the cycle.
+/// `[hooks]`: settings for the admin's programs that run at fixed points of an update cycle.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hooks {
-    /// `timeout`: a hook is ended after this long, and has failed (default 5m).
+    /// A hook that runs longer than this is killed and counts as failed (default 5m).
     pub timeout: Duration,
-    /// `timeouts`: other limits than that, by `POINT/NAME` (glob `*`); the first that fits counts.
+    /// Timeouts for individual hooks, by `POINT/NAME` glob. The first match wins.
     pub timeouts: Vec<(String, Duration)>,
-    /// `advisory`: hooks, by `POINT/NAME` (glob `*`), whose failures change nothing.
+    /// `POINT/NAME` globs for hooks whose failure does not affect the cycle.
     pub advisory: Vec<String>,
 }
 
 impl Hooks {
-    /// How long a hook (`pre-apply/10-pool`) may take.
+    /// Returns the timeout of a hook, given as `POINT/NAME`, such as `pre-apply/10-pool`.
     #[must_use]
     pub fn limit(&self, hook: &str) -> Duration {
         let own = self.timeouts.iter().find(|(glob, _)| matches(glob, hook));
         own.map_or(self.timeout, |(_, limit)| *limit)
     }
 
-    /// Whether a hook's failure changes nothing.
+    /// Returns whether a hook is advisory, which means that its failure does not affect the cycle.
     #[must_use]
     pub fn is_advisory(&self, hook: &str) -> bool {
         any_matches(&self.advisory, hook)
     }
 }
 
-/// `[reboot]`
+/// `[reboot]`: how the machine is rebooted.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reboot {
-    /// `fast`: which short ways may be taken where they are enough (default `never`).
+    /// Which faster kinds of reboot (soft-reboot, kexec) may be used when they are sufficient
+    /// (default `never`).
     pub fast: Fast,
-    /// `timeout`: a requested reboot that has not happened after this long is requested again
-    /// (default 10m).
+    /// If a requested reboot has not happened after this time, it is requested again (default 10m).
     pub timeout: Duration,
 }
 
-/// `[verify]`
+/// `[verify]`: the health check after an update.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Verify {
-    /// `grace`: what systemd and the engines bring back by themselves is awaited this long before
-    /// lockkeeper starts it (default 60s).
+    /// How long to wait for systemd and the container engines to start workloads by themselves,
+    /// before lockkeeper starts them (default 60s).
     pub grace: Duration,
-    /// `settle`: the node must be healthy without a break for this long (default 30s).
+    /// How long the node must be continuously healthy after an update (default 30s).
     pub settle: Duration,
-    /// `timeout`: not healthy after this long = the update failed (default 10m; more than settle).
+    /// The update has failed if the node is not healthy within this time (default 10m; longer than
+    /// `settle`).
     pub timeout: Duration,
-    /// `check_timeout`: a program of `health.d` that takes longer has failed (default 30s).
+    /// A program in `health.d` fails if it runs longer than this (default 30s).
     pub check_timeout: Duration,
-    /// `foreign_checks`: whether the checks of greenboot and health-checker are made (default yes).
+    /// Whether to run the checks of greenboot and health-checker as well (default true).
     pub foreign_checks: bool,
-    /// `boot_complete`: whether boot-complete.target counts (default `ignore`).
+    /// Whether the node must reach `boot-complete.target` to be healthy (default `ignore`).
     pub boot_complete: BootComplete,
 }
 
-/// `[packages]`
+/// `[packages]`: which packages are updated, and how they are installed and rolled back.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Packages {
-    /// `origins`: the archives that packages may come from (default `distribution`).
+    /// The archives that packages may come from (default `distribution`).
     pub origins: Origins,
-    /// `allow`: only these packages (glob `*`) are updated; none means every package.
+    /// Only packages that match one of these globs are updated. An empty list allows all packages.
     pub allow: Vec<String>,
-    /// `deny`: these packages (glob `*`) are never updated.
+    /// Packages that match one of these globs are never updated.
     pub deny: Vec<String>,
-    /// `new_dependencies`: whether a package that is not installed may be installed with one that
-    /// needs it (default `allow`).
+    /// Whether an update may install new packages as dependencies (default `allow`).
     pub new_dependencies: NewDependencies,
-    /// `removals`: whether an installed package may be removed for an update (default `refuse`).
+    /// Whether an update may remove installed packages (default `refuse`).
     pub removals: Removals,
-    /// `phased`: whether this machine waits for its turn in a phased update (default `respect`).
+    /// Whether this machine waits for its turn in a phased update (default `respect`).
     pub phased: Phased,
-    /// `apply`: when staged packages are installed (default `online`).
+    /// Whether packages are installed while services run or in a dedicated boot (default `online`).
     pub apply: ApplyMode,
-    /// `on_failure`: what becomes of a node whose update failed (default `roll-back`).
+    /// Whether to roll back after a failed update (default `roll-back`).
     pub on_failure: OnFailure,
-    /// `without_way_back`: what becomes of a plan with a package whose installed version cannot be
-    /// secured (default `allow`).
+    /// Whether to accept a plan even though the installed version of one of its packages cannot be
+    /// saved for rollback (default `allow`).
     pub without_way_back: WithoutWayBack,
-    /// `old_kernels`: what becomes of kernels that nobody needs any more (default `remove`).
+    /// Whether to remove kernels that are no longer needed (default `remove`).
     pub old_kernels: OldKernels,
-    /// `snapshot`: whether a snapshot of the root is the rollback (default `off`).
+    /// The kind of root file system snapshot to use for rollback (default `off`).
     pub snapshot: Snapshot,
-    /// `keep_rollback`: how long the last confirmed update can be rolled back (default 3d).
+    /// How long the last confirmed update can still be rolled back (default 3d).
     pub keep_rollback: Duration,
-    /// `lock_wait`: how long other package managers are waited for before a transaction is refused
-    /// (default 5m).
+    /// How long to wait for another running package manager before refusing a transaction (default
+    /// 5m).
     pub lock_wait: Duration,
-    /// `stalled_after`: a maintainer script that makes no progress for this long is reported (default 10m).
+    /// A maintainer script that makes no progress for this long is reported (default 10m).
     pub stalled_after: Duration,
 }
 
 impl Packages {
-    /// What becomes of a plan that could not be undone: nobody would, where a failed one stays.
+    /// Returns the effective policy for plans that could not be rolled back. With `on_failure =
+    /// "stay"`, failed updates are not rolled back anyway, so such plans are allowed.
     #[must_use]
     pub fn way_back(&self) -> WithoutWayBack {
         match self.on_failure {
@@ -356,86 +347,83 @@ impl Packages {
     }
 }
 
-/// `[canary]`: what one node has tried, others may take.
+/// `[canary]`: lets nodes install only package versions that canary nodes have verified.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Canary {
-    /// `publish`: this node tells the followers of its groups what it has verified (default no).
+    /// Whether this node publishes the versions that it has verified, for nodes that follow its
+    /// groups (default false).
     pub publish: bool,
-    /// `follow`: the group whose nodes must have verified a version before it is installed here.
+    /// The lock group whose nodes must have verified a version before this node installs it.
     pub follow: Option<String>,
-    /// `soak`: for how long a verified version has been known here before it is installed (default
-    /// 1d; at most 90d).
+    /// How long this node must have known of a verified version before installing it (default 1d;
+    /// at most 90d).
     pub soak: Duration,
 }
 
-/// `[services]`: those that use files which an update has replaced.
+/// `[services]`: how to handle services that still use files that an update has replaced.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Services {
-    /// `restart`: how far to go with them (default `auto`).
+    /// Whether stale services are restarted, only listed, or not detected at all (default `auto`).
     pub restart: Mode,
-    /// `never`: unit names (glob `*`) that are left alone.
+    /// Globs for units that are never restarted for using replaced files.
     pub never: Vec<String>,
-    /// `by_reboot`: unit names (glob `*`) that are not restarted, but ask for a reboot.
+    /// Globs for units that require a reboot instead of a restart when they use replaced files.
     pub by_reboot: Vec<String>,
 }
 
-/// `[workloads]`
+/// `[workloads]`: which units and containers are restored and verified after an update.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workloads {
-    /// `ignore`: unit or container names (glob `*`) that are neither restored nor verified.
+    /// Globs for units and containers that are neither restored nor verified.
     pub ignore: Vec<String>,
-    /// `resurrected`: what becomes of containers that somebody had stopped and their engine has
-    /// started again (default `report`).
+    /// How to treat a container that had been stopped, but that its engine has started again
+    /// (default `report`).
     pub resurrected: Resurrected,
-    /// `users`: users (glob `*`) who linger, and whose units and containers are restored and verified
-    /// like the node's own (default none).
+    /// Globs for lingering users whose units and containers are restored and verified like the
+    /// system's (default none).
     pub users: Vec<String>,
-    /// `start_anyway`: unit or container names (glob `*`) that are started again also where a cluster
-    /// manager may have them run elsewhere (default none).
+    /// Globs for units and containers that are restarted even if a cluster manager may have moved
+    /// them to another node (default none).
     pub start_anyway: Vec<String>,
 }
 
-/// `[containers]`
+/// `[containers]`: which container images are pulled and updated.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Containers {
-    /// `pull`: images (glob `*`, as containers name them) that are pulled beforehand, where a running
-    /// container names one by a tag (default none).
+    /// Globs for image references to pull in advance, if a running container refers to them by tag
+    /// (default none).
     pub pull: Vec<String>,
-    /// `update`: those of which containers are recreated from what was pulled, when the node holds a
-    /// slot (default none). They are pulled, too.
+    /// Globs for image references that are pulled in advance and whose containers are recreated
+    /// while the node holds a lock slot (default none).
     pub update: Vec<String>,
 }
 
 impl Containers {
-    /// All names that are pulled.
+    /// Returns the globs of all images to pull: those in `pull` and those in `update`.
     #[must_use]
     pub fn pulled(&self) -> Vec<String> {
         self.pull.iter().chain(&self.update).cloned().collect()
     }
 }
 
-/// Format of [`LockChoice`].
+/// The schema version of a stored [`LockSelection`].
 pub const LOCK_SCHEMA: u32 = 1;
-/// The file with it, in the folder of the agent.
+/// The name of the file in the agent's state directory that stores the [`LockSelection`].
 pub const LOCK_FILE: &str = "lock.json";
 
-/// Which lock this node uses: what must not change under a slot, or a ticket, that it has.
+/// The settings that select this node's lock. They must not change while the node holds a slot or
+/// is queued for one.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LockChoice {
-    /// [`LOCK_SCHEMA`].
+    /// The schema version, [`LOCK_SCHEMA`].
     pub schema: u32,
-    /// `strategy`
     pub strategy: Strategy,
-    /// `[lock]`
     pub lock: Lock,
-    /// `[etcd]`
     pub etcd: Etcd,
-    /// `[fleet_lock]`
     #[serde(default)]
     pub fleet_lock: FleetLock,
 }
 
-/// The built-in values.
 impl Default for FleetLock {
     fn default() -> Self {
         Settings::default().fleet_lock
@@ -443,7 +431,8 @@ impl Default for FleetLock {
 }
 
 impl LockChoice {
-    /// Whether both are one lock, however it is reached: a slot of one is a slot of the other.
+    /// Returns whether both selections refer to the same lock, so that a slot held under one is
+    /// valid under the other. Connection details such as credentials and timeouts may differ.
     #[must_use]
     pub fn is_same_lock(&self, other: &Self) -> bool {
         self.strategy == other.strategy
@@ -454,22 +443,23 @@ impl LockChoice {
     }
 }
 
-/// `[slots]`: systems beside the machine's own (docs/images.md).
+/// `[slots]`: image slots, which hold whole systems next to the machine's own (docs/images.md).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Slots {
-    /// `deadline`: a slot that is tried and not confirmed for this long has the machine reset, counted
-    /// from its initrd on (default 10m; from 30s to 1h). In a cycle the times of `[verify]` are added.
+    /// The machine is reset if an image on trial is not confirmed within this time after its initrd
+    /// starts (default 10m; 30s to 1h). In an update cycle, the `[verify]` times are added.
     pub deadline: Duration,
-    /// `carry`: paths below `/etc` (glob `*` in the last part) that are copied from the running system
-    /// when an image is staged.
+    /// Paths under `/etc` that are copied from the running system when an image is staged. The last
+    /// component may contain `*`.
     pub carry: Vec<String>,
-    /// `share`: the machine's own folders, which every slot sees; `/boot` and `/var` among them.
+    /// The machine's directories that every image slot shares. Always includes `/var`, and never
+    /// `/boot`.
     pub share: Vec<String>,
 }
 
 impl Settings {
-    /// Identity of all that packages are chosen by: a plan made under one is not applied under
-    /// another.
+    /// Returns a hash of all settings that affect package selection. A plan is not applied if this
+    /// hash has changed since the plan was made.
     #[must_use]
     pub fn choice(&self) -> String {
         let Packages { origins, allow, deny, new_dependencies, removals, phased, .. } =
@@ -480,10 +470,11 @@ impl Settings {
             channel.map(|channel| (&channel.name, &channel.root, &channel.pacer, &channel.within));
         let packages = (origins, allow, deny, new_dependencies, removals, phased);
         let all = (packages, follow, soak, channel);
+        // The hash covers `Debug` output: renaming a variant or field of these values changes it.
         hex(&Sha256::digest(format!("{all:?}")))
     }
 
-    /// Every group this node may hold a slot of.
+    /// Returns every lock group in which this node may hold a slot.
     #[must_use]
     pub fn lock_groups(&self) -> Vec<String> {
         let mut groups = self.lock.groups.clone();
@@ -493,7 +484,7 @@ impl Settings {
         groups
     }
 
-    /// The lock these settings choose.
+    /// Returns the settings that select the lock.
     #[must_use]
     pub fn lock_choice(&self) -> LockChoice {
         LockChoice {
@@ -505,7 +496,7 @@ impl Settings {
         }
     }
 
-    /// These settings with another lock.
+    /// Returns these settings with the lock settings replaced by `selection`.
     #[must_use]
     pub fn with_lock(self, choice: LockChoice) -> Self {
         let LockChoice { schema: _, strategy, lock, etcd, fleet_lock } = choice;

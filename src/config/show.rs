@@ -1,4 +1,4 @@
-//! Values as `rebootctl config show` prints them.
+//! Converts configuration values to the form that `rebootctl config show` prints.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -15,14 +15,14 @@ use super::{
     rate::Rate,
 };
 
-/// A key with the value the program goes by.
+/// A configuration key with its effective value, after all files are merged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effective {
-    /// The key; those of a list entry begin with `window[0].` and so on.
+    /// The dotted key. Keys of list entries include the index, as in `window[0].start`.
     pub key: String,
-    /// The value: a string or a list of strings, durations in their shortest form.
+    /// The value as it would be written in a configuration file, with durations in their shortest
+    /// form.
     pub value: Value,
-    /// Where it comes from.
     pub origin: Origin,
 }
 
@@ -32,7 +32,7 @@ impl Effective {
     }
 }
 
-/// How a value looks in a configuration file.
+/// Converts a setting to the value that represents it in a configuration file.
 pub(super) trait Show {
     fn show(&self) -> Value;
 }
@@ -49,14 +49,15 @@ impl Show for String {
     }
 }
 
-/// Unset is empty.
+/// An unset value is shown as an empty string.
 impl Show for Option<String> {
     fn show(&self) -> Value {
         Value::String(self.clone().unwrap_or_default())
     }
 }
 
-/// Unset is empty. Paths are read from text, so that they are text.
+/// An unset path is shown as an empty string. Paths come from TOML strings, so the conversion loses
+/// nothing.
 impl Show for Option<PathBuf> {
     fn show(&self) -> Value {
         let text = self.as_ref().map(|path| path.to_string_lossy().into_owned());
@@ -64,14 +65,14 @@ impl Show for Option<PathBuf> {
     }
 }
 
-/// Unset is empty.
+/// An unset version range is shown as an empty string.
 impl Show for Option<VersionReq> {
     fn show(&self) -> Value {
         Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
     }
 }
 
-/// Unset is empty.
+/// An unset rate is shown as an empty string.
 impl Show for Option<Rate> {
     fn show(&self) -> Value {
         Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())

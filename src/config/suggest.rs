@@ -1,6 +1,6 @@
-//! "Did you mean …?"
+//! Builds "did you mean …?" hints for misspelled keys and values.
 
-/// The candidate most like `word`, if one is alike enough to be meant.
+/// Returns the candidate closest to `word` by edit distance, if it is close enough to be a typo.
 pub(super) fn nearest<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -11,14 +11,14 @@ pub(super) fn nearest<'a>(
         .into_iter()
         .map(|candidate| (strsim::damerau_levenshtein(&word, &plain(candidate)), candidate))
         .filter(|(distance, candidate)| {
-            // Two words that share nothing are not alike, however short they are.
+            // Very short words are within the distance limit even if they share no character.
             *distance <= reach && *distance < candidate.chars().count()
         })
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
 
-/// `"a", "b" or "c"`
+/// Formats words as a list of alternatives: `"a", "b" or "c"`.
 pub(super) fn listed<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let quoted: Vec<String> = words.into_iter().map(|word| format!("\"{word}\"")).collect();
     match quoted.as_slice() {
@@ -28,8 +28,8 @@ pub(super) fn listed<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-/// What to do about the unknown key `path`: a key like it, the same word in another section, or a
-/// way to see them all.
+/// Returns a hint for the unknown key `path`: a similar key, the same name in another section, or
+/// the command that lists all keys.
 pub(super) fn key(path: &str, known: impl Iterator<Item = &'static str>) -> String {
     let known: Vec<&str> = known.collect();
     let (section, word) = parts(path);
@@ -42,22 +42,22 @@ pub(super) fn key(path: &str, known: impl Iterator<Item = &'static str>) -> Stri
     match (near, elsewhere.as_slice()) {
         (Some(found), _) => format!("did you mean \"{found}\"?"),
         (None, [top]) if parts(top).0.is_empty() => {
-            format!("\"{top}\" stands at the top of the file, before the first [section]")
+            format!("\"{top}\" belongs at the top of the file, before the first [section]")
         }
         (None, [_, ..]) => format!("did you mean {}?", listed(elsewhere)),
         (None, []) => match nearest(path, known.iter().copied()) {
             Some(found) => format!("did you mean \"{found}\"?"),
-            None => "rebootctl config show lists the keys there are".to_owned(),
+            None => "rebootctl config show lists all keys".to_owned(),
         },
     }
 }
 
-/// Section and last word of a key.
+/// Splits a dotted key into its section and its last component.
 fn parts(key: &str) -> (&str, &str) {
     key.rsplit_once('.').unwrap_or(("", key))
 }
 
-/// Differences that people do not see: case, and `-` for `_`.
+/// Removes differences that are easy to overlook: letter case, and `-` instead of `_`.
 fn plain(word: &str) -> String {
     word.to_lowercase().replace('-', "_")
 }

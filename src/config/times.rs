@@ -1,4 +1,5 @@
-//! Days and clock times, as people write them.
+//! Parses the days (`mon-fri`, `2nd tue`) and clock times (`02:00`, `2am`) used in maintenance
+//! windows.
 
 use jiff::civil::{Time, Weekday};
 use lockkeeper_core::window::Monthly;
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use super::{show::Show, suggest, value::Complaint};
 
-/// The days of the week, Monday first, as they are written.
+/// The days of the week with their short and long names, Monday first.
 pub(super) const DAYS: [(Weekday, &str, &str); 7] = [
     (Weekday::Monday, "mon", "monday"),
     (Weekday::Tuesday, "tue", "tuesday"),
@@ -16,7 +17,7 @@ pub(super) const DAYS: [(Weekday, &str, &str); 7] = [
     (Weekday::Saturday, "sat", "saturday"),
     (Weekday::Sunday, "sun", "sunday"),
 ];
-/// Days that have a name together.
+/// Keywords that stand for several days.
 const GROUPS: [(&str, &[Weekday]); 3] = [
     ("daily", &EVERY_DAY),
     ("weekdays", EVERY_DAY.split_at(5).0),
@@ -31,7 +32,7 @@ const EVERY_DAY: [Weekday; 7] = [
     Weekday::Saturday,
     Weekday::Sunday,
 ];
-/// Which of a month's, as jiff counts them.
+/// The ordinals in monthly days such as `2nd tue`, with jiff's numbering (-1 is the last).
 const WHICH: [(i8, &str, &str); 6] = [
     (1, "1st", "first"),
     (2, "2nd", "second"),
@@ -41,7 +42,7 @@ const WHICH: [(i8, &str, &str); 6] = [
     (-1, "last", "last"),
 ];
 
-/// The days that a window begins on.
+/// The days on which a maintenance window starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Days {
     pub(super) weekly: Vec<Weekday>,
@@ -53,7 +54,7 @@ impl Days {
         Self { weekly: EVERY_DAY.to_vec(), monthly: Vec::new() }
     }
 
-    /// All of them, sorted, each once.
+    /// Merges several sets of days into one, sorted and without duplicates.
     pub(super) fn all(parts: impl IntoIterator<Item = Self>) -> Self {
         let (mut named, mut monthly) = (Vec::new(), Vec::new());
         for part in parts {
@@ -68,7 +69,8 @@ impl Days {
     }
 }
 
-/// `mon`, `mon-fri`, `fri-mon`, `sat,sun`, `daily`, `weekdays`, `2nd tue`.
+/// Parses a comma-separated list of days, such as `mon`, `mon-fri`, `fri-mon`, `sat,sun`, `daily`,
+/// `weekdays` or `2nd tue`.
 pub(super) fn days(text: &str) -> Result<Days, Complaint> {
     let parts = text.split(',').map(|part| some_days(part.trim_ascii()));
     Ok(Days::all(parts.collect::<Result<Vec<_>, _>>()?))
@@ -77,7 +79,7 @@ pub(super) fn days(text: &str) -> Result<Days, Complaint> {
 fn some_days(part: &str) -> Result<Days, Complaint> {
     let weekly = |weekly: Vec<Weekday>| Ok(Days { weekly, monthly: Vec::new() });
     let lower = part.to_ascii_lowercase();
-    // "weekday" and "weekends" as well.
+    // Ignore a trailing "s", so that "weekday" and "weekends" are accepted too.
     let stem = |name: &str| name.trim_end_matches('s').to_owned();
     if let Some((_, days)) = GROUPS.iter().find(|(name, _)| stem(name) == stem(&lower)) {
         return weekly(days.to_vec());
@@ -98,13 +100,13 @@ fn some_days(part: &str) -> Result<Days, Complaint> {
     if named.is_empty() { weekly(vec![day(part)?]) } else { weekly(named) }
 }
 
-/// From `first` to `last`, over the end of the week if need be.
+/// Returns the days from `first` to `last` inclusive, wrapping around after Sunday.
 fn range(first: Weekday, last: Weekday) -> impl Iterator<Item = Weekday> {
     let length = (last.to_monday_zero_offset() - first.to_monday_zero_offset()).rem_euclid(7);
     first.cycle_forward().take(usize::from(length.unsigned_abs()) + 1)
 }
 
-/// Two letters are enough, and more are as good; `mondays` is one, too.
+/// Parses a weekday from at least its first two letters. Plurals such as `mondays` are accepted.
 fn day(text: &str) -> Result<Weekday, Complaint> {
     let word = text.trim_ascii().to_ascii_lowercase();
     let is_it = |word: &str| {
@@ -124,7 +126,7 @@ fn day(text: &str) -> Result<Weekday, Complaint> {
     })
 }
 
-/// `02:00`, `2:00`, `02:00:00`, `2am`, `2:30 pm`.
+/// Parses a clock time such as `02:00`, `2:00`, `02:00:00`, `2am` or `2:30 pm`.
 pub(super) fn clock_time(text: &str) -> Result<Time, Complaint> {
     let complain = |help: &str| (format!("{text:?} is not a clock time"), Some(help.to_owned()));
     let wrong = || complain("write hours and minutes from \"00:00\" to \"23:59\"");
@@ -149,12 +151,12 @@ pub(super) fn clock_time(text: &str) -> Result<Time, Complaint> {
     let (hour, minute) = (number(hour, 1)?, number(minute, 2)?);
     let hour = match half {
         None if (hour, minute) == (24, 0) => {
-            return Err(complain("write \"00:00\", and the day after"));
+            return Err(complain("write \"00:00\" and use the following day"));
         }
         None => hour,
         Some(_) if hour == 12 => {
             let help =
-                "write \"00:00\" for midnight and \"12:00\" for noon: people mean both by this";
+                "12am and 12pm are ambiguous: write \"00:00\" for midnight or \"12:00\" for noon";
             return Err(complain(help));
         }
         Some(half) if (1..12).contains(&hour) => hour + half,
@@ -163,12 +165,12 @@ pub(super) fn clock_time(text: &str) -> Result<Time, Complaint> {
     Time::new(hour, minute, 0, 0).map_err(|_| wrong())
 }
 
-/// The same for an end: `24:00` is the end of the day.
+/// Parses a window's end time: any clock time, or `24:00` for the end of the day.
 pub(super) fn end_time(text: &str) -> Result<Time, Complaint> {
     if text.trim_ascii() == "24:00" { Ok(Time::midnight()) } else { clock_time(text) }
 }
 
-/// The shortest form that means the same days.
+/// Shows the days by their short names, or as `daily` if all seven are included.
 impl Show for Days {
     fn show(&self) -> Value {
         if self.weekly.len() == DAYS.len() {

@@ -1,8 +1,9 @@
-//! Keys that a file sets although the chosen strategy ignores them.
+//! Warns about keys that are set in a file but have no effect with the configured strategy.
 
 use super::{Effective, layers::BUILT_IN, settings::Strategy};
 
-/// These work only where the agent itself keeps the lock, each with what to use in its place.
+/// Keys that work only when the agent manages the lock itself, each with the reason that is shown
+/// for strategy `fleet-lock`.
 const NOT_WITH_FLEET_LOCK: [(&str, &str); 7] = [
     ("lock.settle", "the server decides that (`settle` in hub.toml)"),
     ("lock.expected", SERVER),
@@ -15,7 +16,8 @@ const NOT_WITH_FLEET_LOCK: [(&str, &str); 7] = [
 const SERVER: &str = "the server decides who gets a slot";
 const ETCD: &str = "it needs \"etcd-lock\"";
 
-/// A sentence for each. With strategy "off" there is none: files are often prepared before it is changed.
+/// Returns a warning for each key that `strategy` ignores. Strategy `off` gives no warnings,
+/// because files are often prepared before the strategy is switched on.
 pub fn unused(strategy: Strategy, keys: &[Effective]) -> impl Iterator<Item = String> {
     keys.iter().filter_map(move |Effective { key, origin, .. }| {
         let why = match strategy {

@@ -1,4 +1,5 @@
-//! What must hold between values, and the last step to [`Settings`].
+//! Checks constraints that involve several keys, and converts the merged configuration into
+//! [`Settings`].
 
 use std::{
     path::{Path, PathBuf},
@@ -23,7 +24,7 @@ use super::{
     entries::{FreezeEntry, WindowEntry},
     error::{ConfigError, Kind},
     image_slots,
-    keys::Merged,
+    keys::MergedConfig,
     notify::Notify,
     origin::{Located, Place},
     probes::ProbeEntry,
@@ -35,8 +36,9 @@ use super::{
     value::limit_of,
 };
 
-/// Every pair of values that does not go together. `files` are the layers, the weakest first.
-pub(super) fn check(merged: &Merged, files: &[&Path]) -> Vec<ConfigError> {
+/// Returns an error for each combination of values that conflict. `files` lists the configuration
+/// files, lowest precedence first.
+pub(super) fn check(merged: &MergedConfig, files: &[&Path]) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     let (interval, spread) = (&merged.check_interval, &merged.check_spread);
     if spread.value > interval.value {
@@ -71,8 +73,9 @@ pub(super) fn check(merged: &Merged, files: &[&Path]) -> Vec<ConfigError> {
     errors
 }
 
-/// A channel is somewhere, and is believed because of something.
-fn channel(merged: &Merged) -> Vec<ConfigError> {
+/// Checks that a channel has a name, URLs and a root of trust, and that its other keys are
+/// consistent.
+fn channel(merged: &MergedConfig) -> Vec<ConfigError> {
     let name = set("channel.name", &merged.channel_name);
     let urls = ("channel.urls", merged.channel_urls.origin.place());
     let ca = set("channel.ca_file", &merged.channel_ca_file);
@@ -84,10 +87,10 @@ fn channel(merged: &Merged) -> Vec<ConfigError> {
     }
     if named && merged.channel_root.value.is_none() {
         let root = ("channel.root", merged.channel_root.origin.place());
-        errors.extend(lone(root, "is needed", "name the file with the channel's root"));
+        errors.extend(lone(root, "is required", "set it to the file with the channel's root of trust"));
     }
     if some && !named {
-        errors.extend(lone(urls, "needs channel.name", "say which channel, or leave this out"));
+        errors.extend(lone(urls, "needs channel.name", "set the channel's name, or remove this key"));
     }
     if !address::uses_tls(&merged.channel_urls.value) {
         errors.extend(useless(&[ca], "channel.urls are not https"));
@@ -96,8 +99,9 @@ fn channel(merged: &Merged) -> Vec<ConfigError> {
     errors
 }
 
-/// One server paces, and knows what it is asked about.
-fn pacers(merged: &Merged) -> Vec<ConfigError> {
+/// Checks that at most one pacing server is set, and that `omaha_url` and `omaha_app` are set
+/// together.
+fn pacers(merged: &MergedConfig) -> Vec<ConfigError> {
     let [graph, omaha, app] = [
         ("channel.graph_url", &merged.channel_graph_url),
         ("channel.omaha_url", &merged.channel_omaha_url),
@@ -106,21 +110,21 @@ fn pacers(merged: &Merged) -> Vec<ConfigError> {
     .map(|(key, value)| ((key, value.origin.place()), !value.value.is_empty()));
     let mut errors = Vec::new();
     if graph.1 && omaha.1 {
-        let help = "let one server say what comes next, and leave the other out";
-        errors.extend(lone(omaha.0, "is of no use beside channel.graph_url", help));
+        let help = "only one server can decide the next release: remove one of the two keys";
+        errors.extend(lone(omaha.0, "conflicts with channel.graph_url", help));
     }
     if omaha.1 && !app.1 {
-        let help = "add omaha_app, the application's id as the server shows it";
+        let help = "add omaha_app with the application id that the server shows";
         errors.extend(lone(omaha.0, "needs channel.omaha_app", help));
     }
     if app.1 && !omaha.1 {
-        errors.extend(lone(app.0, "needs channel.omaha_url", "say where the server is"));
+        errors.extend(lone(app.0, "needs channel.omaha_url", "set omaha_url to the Omaha server's URL"));
     }
     errors
 }
 
-/// Keys of `[etcd]` that need each other, or exclude each other.
-fn etcd_access(merged: &Merged) -> Vec<ConfigError> {
+/// Checks the TLS and login keys of `[etcd]`, which require or exclude each other.
+fn etcd_access(merged: &MergedConfig) -> Vec<ConfigError> {
     let endpoints = ("etcd.endpoints", merged.etcd_endpoints.origin.place());
     let ca = set("etcd.ca_file", &merged.etcd_ca_file);
     let cert = set("etcd.cert_file", &merged.etcd_cert_file);
@@ -130,8 +134,8 @@ fn etcd_access(merged: &Merged) -> Vec<ConfigError> {
     let mut errors = together(&[(cert, key), (user, password)]);
     if address::uses_tls(&merged.etcd_endpoints.value) {
         if ca.1.is_none() {
-            let help = "name the file with the certificate of the CA that signed etcd's";
-            errors.extend(lone(endpoints, "with https needs etcd.ca_file", help));
+            let help = "set it to the certificate of the CA that signed etcd's certificate";
+            errors.extend(lone(endpoints, "https requires etcd.ca_file", help));
         }
     } else {
         errors.extend(useless(&[ca, cert], "etcd.endpoints are http"));
@@ -139,15 +143,16 @@ fn etcd_access(merged: &Merged) -> Vec<ConfigError> {
     errors
 }
 
-/// What no slot can do without is shared with it.
-fn shared(merged: &Merged) -> Option<ConfigError> {
+/// Checks that `slots.share` includes the directory that every image slot requires.
+fn shared(merged: &MergedConfig) -> Option<ConfigError> {
     let share = ("slots.share", merged.slots_share.origin.place());
     let lacking = image_slots::lacking(&merged.slots_share.value)?;
-    lone(share, &format!("lacks {lacking:?}"), "a slot cannot do without it: add it")
+    lone(share, &format!("lacks {lacking:?}"), "every image slot requires it, so add it to the list")
 }
 
-/// What `[fleet_lock]` needs, and what goes with its strategy.
-fn fleet_lock(merged: &Merged) -> Vec<ConfigError> {
+/// Checks the TLS keys of `[fleet_lock]`, and that strategy `fleet-lock` has a URL and only one
+/// group.
+fn fleet_lock(merged: &MergedConfig) -> Vec<ConfigError> {
     let url = &merged.fleet_lock_url;
     let cert = set("fleet_lock.cert_file", &merged.fleet_lock_cert_file);
     let key = set("fleet_lock.key_file", &merged.fleet_lock_key_file);
@@ -171,8 +176,9 @@ fn fleet_lock(merged: &Merged) -> Vec<ConfigError> {
     errors
 }
 
-/// What goes with a server that is asked for alerts.
-fn alerts(merged: &Merged) -> Vec<ConfigError> {
+/// Checks that the CA and token files for alerts are set only if `blockers.alerts_url` can use
+/// them.
+fn alerts(merged: &MergedConfig) -> Vec<ConfigError> {
     let url = &merged.blockers_alerts_url.value;
     let ca = set("blockers.alerts_ca_file", &merged.blockers_alerts_ca_file);
     let token = set("blockers.alerts_token_file", &merged.blockers_alerts_token_file);
@@ -185,26 +191,27 @@ fn alerts(merged: &Merged) -> Vec<ConfigError> {
     }
 }
 
-/// Canaries are known only by a lock in etcd, and nobody is a canary of its own.
-fn canary(merged: &Merged) -> Vec<ConfigError> {
+/// Checks that canaries are used only with strategy `etcd-lock`, and that a node does not follow
+/// one of its own groups.
+fn canary(merged: &MergedConfig) -> Vec<ConfigError> {
     let follow = set("canary.follow", &merged.canary_follow);
     let publish = merged.canary_publish.value;
     let publish = ("canary.publish", merged.canary_publish.origin.place().filter(|_| publish));
     let mut errors = Vec::new();
     if merged.strategy.value != Strategy::EtcdLock {
-        let help = "canaries tell what they have verified in etcd: set strategy = \"etcd-lock\"";
+        let help = "canaries publish verified versions in etcd: set strategy = \"etcd-lock\"";
         let lone = |key| lone(key, "needs another strategy", help);
         errors.extend([follow, publish].into_iter().filter_map(lone));
     }
     let group = merged.canary_follow.value.as_ref();
     if group.is_some_and(|group| merged.lock_group.value.contains(group)) {
-        let help = "a node of that group would wait for itself: follow another, or leave this out";
+        let help = "the node would wait for itself: follow another group, or remove this key";
         errors.extend(lone(follow, "is a group this node is in", help));
     }
     errors
 }
 
-/// Each probe has a name of its own: it is told apart by it, also from one boot to the next.
+/// Checks that probe names are unique, because the name identifies a probe, also across reboots.
 fn probes(probes: &[ProbeEntry]) -> Vec<ConfigError> {
     let taken = |(index, probe): &(usize, &ProbeEntry)| {
         probes[..*index].iter().any(|other| other.name.value == probe.name.value)
@@ -212,39 +219,41 @@ fn probes(probes: &[ProbeEntry]) -> Vec<ConfigError> {
     let twice = probes.iter().enumerate().filter(taken);
     let error = |(index, probe): (usize, &ProbeEntry)| {
         let key = format!("probe[{index}].name");
-        let problem = format!("{:?} is the name of another probe, too", probe.name.value);
-        lone((&key, probe.name.origin.place()), &problem, "give each a name of its own")
+        let problem = format!("duplicate probe name {:?}", probe.name.value);
+        lone((&key, probe.name.origin.place()), &problem, "give each probe a unique name")
     };
     twice.filter_map(error).collect()
 }
 
-/// Keys of which one is set without the other.
+/// Returns an error for each pair of keys in which one is set without the other.
 fn together(pairs: &[(Placed<'_>, Placed<'_>)]) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     for (one, other) in pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]) {
         if one.1.is_some() && other.1.is_none() {
-            errors.extend(lone(one, &format!("needs {} beside it", other.0), "set both, or none"));
+            errors.extend(lone(one, &format!("also requires {}", other.0), "set both or neither"));
         }
     }
     errors
 }
 
-/// Files for TLS that are set although it is not spoken: `why`.
+/// Returns an error for each of `files` that is set although TLS is not in use. `reason` explains
+/// why TLS is not in use.
 fn useless<'a>(files: &'a [Placed<'a>], why: &'a str) -> impl Iterator<Item = ConfigError> + 'a {
-    let problem = format!("is of no use while {why}");
+    let problem = format!("has no effect because {why}");
     files
         .iter()
-        .filter_map(move |file| lone(*file, &problem, "write https:// there, or leave this out"))
+        .filter_map(move |file| lone(*file, &problem, "use an https:// URL, or remove this key"))
 }
 
 type Placed<'a> = (&'a str, Option<&'a Place>);
 
-/// A key with its place in a file, if it is set there to something.
+/// Pairs `key` with its location in a file, or with `None` if no file sets it to a non-empty value.
 fn set<'a, T>(key: &'a str, value: &'a Located<Option<T>>) -> Placed<'a> {
     (key, value.value.as_ref().and(value.origin.place()))
 }
 
-/// The error about one key, at its place; none without a place, for what is built in is good.
+/// Builds a conflict error for a single key. Returns `None` if the key has no location, because
+/// defaults are always valid.
 fn lone((key, place): Placed<'_>, problem: &str, help: &str) -> Option<ConfigError> {
     let place = place?.clone();
     Some(ConfigError {
@@ -259,8 +268,9 @@ fn lone((key, place): Placed<'_>, problem: &str, help: &str) -> Option<ConfigErr
 
 type Named<'a> = (&'a str, &'a Located<Duration>);
 
-/// The error that names both values, at the one from the stronger layer: that is the one somebody
-/// changed last. The built-in values go together, so at least one is from a file.
+/// Builds an error that shows two conflicting durations. It points at the value from the file with
+/// higher precedence, which was probably changed last. The defaults do not conflict, so at least
+/// one value comes from a file.
 fn conflict(
     files: &[&Path],
     one: Named<'_>,
@@ -286,8 +296,8 @@ fn conflict(
     })
 }
 
-impl Merged {
-    /// `[notify]`, which the hub has too.
+impl MergedConfig {
+    /// Builds the `[notify]` settings. The hub's configuration uses this too.
     pub(super) fn notify(&self) -> Notify {
         let rhythm = Rhythm {
             weekly: self.notify_digest.value == Digest::Weekly,
@@ -312,7 +322,8 @@ impl Merged {
         }
     }
 
-    /// What the program relies on. Total: every value was checked when it was read.
+    /// Converts the merged values into [`Settings`]. Cannot fail, because every value was validated
+    /// when it was read.
     pub(super) fn into_settings(self) -> Settings {
         Settings {
             notify: self.notify(),
@@ -451,7 +462,8 @@ impl Merged {
     }
 }
 
-/// The channel that is followed, if one is. Each address was read before.
+/// Builds the channel settings, or returns `None` if no channel is configured. The URLs have
+/// already been validated.
 fn channel_of(
     name: Option<String>,
     urls: &[String],
@@ -464,15 +476,16 @@ fn channel_of(
     Some(Channel { name: name?, urls, root: root?, ca_file, pacer, within })
 }
 
-/// The server that paces, if there is one. Each address was read before, and one of them is empty.
+/// Returns the configured pacing server, if any. Both URLs have already been validated, and at
+/// least one of them is empty.
 fn pacer(graph: &str, omaha: &str, app: String) -> Option<Pacer> {
     let omaha = Url::parse(omaha).ok().map(|url| Pacer::Omaha { url, app });
     omaha.or_else(|| Url::parse(graph).ok().map(Pacer::Graph))
 }
 
-/// The built-in values: what a machine without any file goes by.
+/// The settings of a machine that has no configuration files.
 impl Default for Settings {
     fn default() -> Self {
-        Merged::built_in().into_settings()
+        MergedConfig::built_in().into_settings()
     }
 }

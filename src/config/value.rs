@@ -1,5 +1,5 @@
-//! Readers of single values: from what a file says to what the program can use, or a complaint that
-//! says what to write instead.
+//! Readers and validators for individual configuration values. A reader converts a TOML value to
+//! its typed form, or reports an error with a hint and returns `None`.
 
 use std::{
     path::{Path, PathBuf},
@@ -25,10 +25,9 @@ use super::{
     suggest,
 };
 
-/// What is wrong with a text, and what to do.
+/// Describes an invalid value: the error message, and an optional hint on how to fix it.
 pub(super) type Complaint = (String, Option<String>);
 
-/// A string.
 pub(super) fn text(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     if let DeValue::String(text) = node.get_ref() {
         return Some(text.to_string());
@@ -37,7 +36,7 @@ pub(super) fn text(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
     None
 }
 
-/// A string that `parse` understands.
+/// Reads a string and converts it with `parse`, reporting any error.
 pub(super) fn parsed<T>(
     reader: &mut Reader<'_>,
     key: &str,
@@ -54,14 +53,16 @@ pub(super) fn parsed<T>(
     }
 }
 
-/// A list of strings, each of which `check` finds good; or one string.
+/// Returns a reader for a list of strings that validates each with `check`. A single string counts
+/// as a list of one.
 pub(super) fn texts(
     check: impl Fn(&str) -> Result<(), Complaint>,
 ) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<Vec<String>> {
     move |reader, key, node| {
         let nodes: Vec<&Node<'_>> = match node.get_ref() {
             DeValue::Array(array) => array.iter().collect(),
-            // One alone; with a comma it would be several, or a strange one.
+            // Accept a single string unless it contains a comma, which suggests that a list was
+            // intended.
             DeValue::String(text) if !text.contains(',') => vec![node],
             _ => {
                 let help = Some("write [\"…\", \"…\"]".to_owned());
@@ -69,14 +70,14 @@ pub(super) fn texts(
                 return None;
             }
         };
-        // All are read, so that all mistakes are found.
+        // Read every element before failing, so that all errors are reported.
         let read_one =
             |node| parsed(reader, key, node, |text| check(text).map(|()| text.to_owned()));
         nodes.into_iter().map(read_one).collect::<Vec<_>>().into_iter().collect()
     }
 }
 
-/// A duration within bounds, both inclusive.
+/// Returns a reader for a duration from `min` to `max` inclusive.
 pub(super) fn between(
     least: Duration,
     most: Duration,
@@ -110,7 +111,7 @@ pub(super) fn between(
     }
 }
 
-/// One of a few words.
+/// Reads a setting whose value is one of a fixed set of keywords.
 pub(super) fn choice<T: Choice>(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<T> {
     word(reader, key, node, (T::WHAT, T::EVERY), T::word)
 }
@@ -137,14 +138,14 @@ fn word<T: Copy>(
     })
 }
 
-/// `packages.origins`: a word, a pattern, or a list of them.
+/// Reads `packages.origins`: a keyword, an origin pattern, or a list of these.
 pub(super) fn origins(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Origins> {
     let pattern = |text: &str| match Pattern::parse(text) {
         Ok(_) => Ok(()),
         Err(_) if Origins::in_list(text).is_some() => Ok(()),
         Err(why) => {
-            let help = "write such as \"o=Debian,n=${codename}-security\"".to_owned();
-            Err((format!("{text:?} is no pattern of archives: {why}"), Some(help)))
+            let help = "write a pattern such as \"o=Debian,n=${codename}-security\"".to_owned();
+            Err((format!("{text:?} is not a valid origin pattern: {why}"), Some(help)))
         }
     };
     match node.get_ref() {
@@ -156,11 +157,11 @@ pub(super) fn origins(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Op
         _ => {}
     }
     let all = Origins::WORDS.map(|(word, _)| word);
-    let found = word(reader, key, node, ("choice of archives", &all), |word| word)?;
+    let found = word(reader, key, node, ("origins keyword", &all), |word| word)?;
     Origins::WORDS.into_iter().find_map(|(word, origins)| (word == found).then_some(origins))
 }
 
-/// One of `packages.allow` and `packages.deny`: the name of a package, `*` for anything.
+/// Validates one entry of `packages.allow` or `packages.deny`: a package name that may contain `*`.
 pub(super) fn package(text: &str) -> Result<(), Complaint> {
     let good =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"+-.*".contains(&byte);
@@ -168,12 +169,13 @@ pub(super) fn package(text: &str) -> Result<(), Complaint> {
         return Ok(());
     }
     let help = "write the name of a package, such as \"linux-image-*\"".to_owned();
-    Err((format!("{text:?} cannot be the name of a package"), Some(help)))
+    Err((format!("{text:?} is not a valid package name"), Some(help)))
 }
 
-/// `packages.deny`, and what its names mean as regular expressions: unattended-upgrades has such, and to deny
-/// a package too many is better than to install one that nobody wants. `python3.*` stays a name with a dot, and
-/// is `python3` besides.
+/// Returns `packages.deny` plus a glob for each entry that looks like a regular expression
+/// (`lab-.*` adds `lab-*`). unattended-upgrades uses regular expressions, and denying too much is
+/// safer than installing an unwanted package. After a digit, the dot is taken as part of a version:
+/// `python3.*` only adds `python3`.
 pub(super) fn denied(names: &[String]) -> Vec<String> {
     let meant = |name: &String| {
         let (head, _) = name.split_once(".*")?;
@@ -183,7 +185,7 @@ pub(super) fn denied(names: &[String]) -> Vec<String> {
     names.iter().cloned().chain(names.iter().filter_map(meant)).collect()
 }
 
-/// A whole number within bounds, both inclusive.
+/// Returns a reader for an integer from `min` to `max` inclusive.
 pub(super) fn count(
     least: u32,
     most: u32,
@@ -197,13 +199,12 @@ pub(super) fn count(
         let read = u32::from_str_radix(number.as_str(), number.radix()).ok().filter(good);
         if read.is_none() {
             let problem = format!("{number} is out of range");
-            reader.complain(Kind::BadValue, key, node, problem, format!("{least} to {most}"));
+            reader.complain(Kind::BadValue, key, node, problem, format!("use a number from {least} to {most}"));
         }
         read
     }
 }
 
-/// Yes or no.
 pub(super) fn flag(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<bool> {
     let DeValue::Boolean(flag) = node.get_ref() else {
         reader.wrong_type(key, node, "true or false", None);
@@ -212,8 +213,8 @@ pub(super) fn flag(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
     Some(*flag)
 }
 
-/// `canary.follow`: the name of a group; empty for none.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads `canary.follow`, a group name. An empty string means unset.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn follow(
     reader: &mut Reader<'_>,
     key: &str,
@@ -225,7 +226,7 @@ pub(super) fn follow(
     })
 }
 
-/// `lock.group`: one name or a list of names; sorted, each once.
+/// Reads `lock.group`: one name or a list of names. The result is sorted and has no duplicates.
 pub(super) fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Vec<String>> {
     let parts: Vec<&Node<'_>> = match node.get_ref() {
         DeValue::Array(array) => array.iter().collect(),
@@ -237,7 +238,7 @@ pub(super) fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Opt
         reader.complain(Kind::BadValue, key, node, problem, help);
         return None;
     }
-    // All are read, so that all mistakes are found.
+    // Read every name before failing, so that all errors are reported.
     let read: Vec<_> = parts.into_iter().map(|part| group(reader, key, part)).collect();
     let mut groups = read.into_iter().collect::<Option<Vec<_>>>()?;
     groups.sort();
@@ -253,11 +254,10 @@ fn group_name(text: &str) -> Result<String, Complaint> {
     if is_group_name(text) {
         return Ok(text.to_owned());
     }
-    let help = "letters, digits, \".\" and \"-\" only".to_owned();
-    Err((format!("{text:?} cannot be the name of a group"), Some(help)))
+    let help = "use only letters, digits, \".\" and \"-\"".to_owned();
+    Err((format!("{text:?} is not a valid group name"), Some(help)))
 }
 
-/// `etcd.prefix`
 pub(super) fn prefix(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     parsed(reader, key, node, |text| {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -265,14 +265,13 @@ pub(super) fn prefix(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Opt
         if text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(segment)) {
             return Ok(text.to_owned());
         }
-        let help = "begin with \"/\", do not end with it, and use letters, digits, \".\", \"_\" \
-                    and \"-\" between: \"/lockkeeper/v1\"";
-        Err((format!("{text:?} cannot be a prefix"), Some(help.to_owned())))
+        let help = "use letters, digits, \".\", \"_\" and \"-\", with a leading \"/\" and no trailing \"/\", as in \"/lockkeeper/v1\"";
+        Err((format!("{text:?} is not a valid prefix"), Some(help.to_owned())))
     })
 }
 
-/// `channel.name`: empty for none.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads `channel.name`. An empty string means unset.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn channel(
     reader: &mut Reader<'_>,
     key: &str,
@@ -282,25 +281,25 @@ pub(super) fn channel(
         "" => Ok(None),
         name if plain(name) => Ok(Some(name.to_owned())),
         name => {
-            let help = "write its name, such as \"stable\"".to_owned();
-            Err((format!("{name:?} is not the name of a channel"), Some(help)))
+            let help = "write a name such as \"stable\"".to_owned();
+            Err((format!("{name:?} is not a valid channel name"), Some(help)))
         }
     })
 }
 
-/// `channel.omaha_app`: empty for none.
+/// Reads `channel.omaha_app`. An empty string means unset.
 pub(super) fn application(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
     parsed(reader, key, node, |text| {
         if text.bytes().all(|byte| byte.is_ascii_graphic()) && text.len() <= 255 {
             return Ok(text.to_owned());
         }
         let help = "write the application's id, as the server shows it".to_owned();
-        Err((format!("{text:?} is no id of an application"), Some(help)))
+        Err((format!("{text:?} is not a valid application id"), Some(help)))
     })
 }
 
-/// `channel.within`: empty for all.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads the version range `channel.within`. An empty string allows all versions.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn within(
     reader: &mut Reader<'_>,
     key: &str,
@@ -311,27 +310,27 @@ pub(super) fn within(
             return Ok(None);
         }
         VersionReq::parse(text).map(Some).map_err(|error| {
-            let help = "write a range as Cargo has them: \"<2027\", \"=2026.9.0\", \"~2026.9\"";
-            (format!("{text:?} is no range of versions: {error}"), Some(help.to_owned()))
+            let help = "write a range in Cargo's syntax: \"<2027\", \"=2026.9.0\", \"~2026.9\"";
+            (format!("{text:?} is not a valid version range: {error}"), Some(help.to_owned()))
         })
     })
 }
 
-/// A file that may be left unset: empty, or an absolute path.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads an absolute path. An empty string means unset.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn file(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<PathBuf>> {
     parsed(reader, key, node, |text| match Path::new(text) {
         _ if text.is_empty() => Ok(None),
         path if path.is_absolute() && !text.contains(char::is_control) => Ok(Some(path.into())),
         _ => {
-            let help = "write the whole path, beginning with \"/\", or \"\" for none".to_owned();
+            let help = "write a path that begins with \"/\", or \"\" for none".to_owned();
             Err((format!("{text:?} is not an absolute path"), Some(help)))
         }
     })
 }
 
-/// `download.limit`: empty for none.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads `download.limit`. An empty string means unlimited.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn rate(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<Rate>> {
     parsed(reader, key, node, |text| {
         if text.is_empty() {
@@ -342,20 +341,20 @@ pub(super) fn rate(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
     })
 }
 
-/// `etcd.user`: empty for none.
-#[expect(clippy::option_option, reason = "read or not, and set or not")]
+/// Reads `etcd.user`. An empty string means unset.
+#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn user(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
     parsed(reader, key, node, |text| {
         let odd = |letter: char| letter.is_whitespace() || letter.is_control() || letter == ':';
         if text.contains(odd) {
-            let help = "write the user's name alone; the password has a file of its own".to_owned();
-            return Err((format!("{text:?} cannot be a user of etcd"), Some(help)));
+            let help = "write only the user name; the password belongs in etcd.password_file".to_owned();
+            return Err((format!("{text:?} is not a valid etcd user name"), Some(help)));
         }
         Ok((!text.is_empty()).then(|| text.to_owned()))
     })
 }
 
-/// One of `workloads.ignore`: a unit or container name, `*` for anything.
+/// Validates a unit or container name that may contain `*`, as in `workloads.ignore`.
 pub(super) fn pattern(text: &str) -> Result<(), Complaint> {
     if !text.is_empty()
         && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control())
@@ -363,10 +362,10 @@ pub(super) fn pattern(text: &str) -> Result<(), Complaint> {
         return Ok(());
     }
     let help = "write the name of a unit or container, such as \"backup*.service\"".to_owned();
-    Err((format!("{text:?} cannot be a name"), Some(help)))
+    Err((format!("{text:?} is not a valid name"), Some(help)))
 }
 
-/// One of `workloads.users`: a user's name, `*` for anything.
+/// Validates one entry of `workloads.users`: a user name that may contain `*`.
 pub(super) fn account(text: &str) -> Result<(), Complaint> {
     let odd =
         |letter: char| letter.is_whitespace() || letter.is_control() || ":/,".contains(letter);
@@ -374,54 +373,56 @@ pub(super) fn account(text: &str) -> Result<(), Complaint> {
         Err((text.to_owned(), Some("write a user's name, such as \"alice\"".to_owned())))
     };
     if text.is_empty() || text.contains(odd) {
-        return help(&format!("{text:?} cannot be the name of a user"));
+        return help(&format!("{text:?} is not a valid user name"));
     }
     if text == "root" {
-        return help("root's containers are looked after without that");
+        return help("root must not be listed, because its containers are always managed");
     }
     Ok(())
 }
 
-/// One of `containers.pull` and `containers.update`: an image as containers name it, `*` for anything.
+/// Validates one entry of `containers.pull` or `containers.update`: an image reference that may
+/// contain `*`.
 pub(super) fn image(text: &str) -> Result<(), Complaint> {
     if pattern(text).is_ok() {
         return Ok(());
     }
-    let help = "write it as containers do, such as \"registry.example.com/shop/*\"".to_owned();
-    Err((format!("{text:?} cannot be the name of an image"), Some(help)))
+    let help = "write an image reference, such as \"registry.example.com/shop/*\"".to_owned();
+    Err((format!("{text:?} is not a valid image name"), Some(help)))
 }
 
-/// One of `services.never` and `services.by_reboot`: the whole name of a unit, `*` for anything.
+/// Validates a full unit name that may contain `*`, as in `services.never` and
+/// `services.by_reboot`.
 pub(super) fn unit_pattern(text: &str) -> Result<(), Complaint> {
     pattern(text)?;
     if text.contains(['.', '*']) {
         return Ok(());
     }
-    let help = format!("write it with its kind, such as \"{text}.service\"");
-    Err((format!("{text:?} is not a unit's whole name"), Some(help)))
+    let help = format!("add the unit type, as in \"{text}.service\"");
+    Err((format!("{text:?} is not a full unit name"), Some(help)))
 }
 
-/// One of `hooks.advisory`: `POINT/NAME`, `*` for anything.
+/// Validates one entry of `hooks.advisory`: `POINT/NAME`, which may contain `*`.
 pub(super) fn hook(text: &str) -> Result<(), Complaint> {
     let complain = |problem: String, help: String| Err((problem, Some(help)));
     let points = || Point::ALL.into_iter().map(Point::word).chain(["*"]);
     let Some((point, name)) = text.split_once('/') else {
-        let help = "write its point and its name, such as \"pre-apply/10-pool\"".to_owned();
+        let help = "write POINT/NAME, such as \"pre-apply/10-pool\"".to_owned();
         return complain(format!("{text:?} does not name a hook"), help);
     };
     if !points().any(|known| known == point) {
-        let help = format!("the points are {}", suggest::listed(points()));
-        return complain(format!("unknown point {point:?} of {text:?}"), help);
+        let help = format!("expected one of {}", suggest::listed(points()));
+        return complain(format!("unknown hook point {point:?} in {text:?}"), help);
     }
     if name.is_empty() || name.contains(|c: char| !c.is_ascii_alphanumeric() && !"._-*".contains(c))
     {
-        let help = "write the name of its file; \"*\" stands for anything".to_owned();
+        let help = "write the hook's file name after the \"/\"; \"*\" is a wildcard".to_owned();
         return complain(format!("{text:?} does not name a hook"), help);
     }
     Ok(())
 }
 
-/// One of `hooks.timeouts`: `POINT/NAME=DURATION`.
+/// Validates one entry of `hooks.timeouts`: `POINT/NAME=DURATION`.
 pub(super) fn hook_timeout(text: &str) -> Result<(), Complaint> {
     const LONGEST: Duration = Duration::from_secs(24 * 3600);
     let help =
@@ -429,11 +430,11 @@ pub(super) fn hook_timeout(text: &str) -> Result<(), Complaint> {
     hook(text.split_once('=').map_or(text, |(name, _)| name))?;
     match limit_of(text) {
         Some((_, limit)) if limit >= Duration::from_secs(1) && limit <= LONGEST => Ok(()),
-        Some(_) | None => Err((format!("{text:?} is not a hook with its limit"), help())),
+        Some(_) | None => Err((format!("{text:?} is not a valid hook timeout"), help())),
     }
 }
 
-/// A hook and its limit.
+/// Splits `POINT/NAME=DURATION` into the hook glob and its timeout.
 pub(super) fn limit_of(text: &str) -> Option<(String, Duration)> {
     let (name, limit) = text.split_once('=')?;
     Some((name.to_owned(), duration::parse(limit.trim()).ok()?))

@@ -1,5 +1,5 @@
-//! Time zones by name, and the machine's own. The environment (`TZ`, `TZDIR`) is not consulted: an
-//! agent and an administrator's shell must agree.
+//! Looks up time zones by name, and detects the system time zone. `TZ` and `TZDIR` are ignored, so
+//! that the agent and an administrator's shell always agree.
 
 use std::{
     cell::OnceCell,
@@ -11,29 +11,28 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::suggest;
 
-/// Where the zones are (Debian package tzdata).
+/// The time zone database, from the Debian package `tzdata`.
 const DATABASE: &str = "/usr/share/zoneinfo";
 
-/// The largest zone file there is has a few kilobytes.
+/// A generous size limit for `/etc/localtime`: real zone files are only a few kilobytes.
 const LARGEST_ZONE_FILE: u64 = 1 << 20;
 
-/// The machine's own time zone.
+/// The machine's time zone, and how it was determined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SystemZone {
-    /// The zone.
     pub zone: TimeZone,
-    /// How it was found, for people: `system zone (/etc/localtime)`.
+    /// A human-readable description of the zone's source, such as `system zone (/etc/localtime)`.
     pub origin: String,
 }
 
-/// The time zone of the machine whose root directory is `root`: what its `/etc/localtime` says, or
-/// UTC, with the reason in the origin.
+/// Returns the time zone of the machine whose root directory is `root`, from its `/etc/localtime`.
+/// Falls back to UTC, and then gives the reason in `origin`.
 #[must_use]
 pub fn system_zone(root: &Path) -> SystemZone {
     Zones::new(root).system().clone()
 }
 
-/// A name for a zone, for people.
+/// Returns a time zone's IANA name for display, or `unnamed`.
 pub(super) fn zone_name(zone: &TimeZone) -> String {
     match zone.iana_name() {
         Some(name) => name.to_owned(),
@@ -41,10 +40,10 @@ pub(super) fn zone_name(zone: &TimeZone) -> String {
     }
 }
 
-/// Why a name is not a time zone. The message says what to do.
+/// The reason why a time zone name was not found. Each message is a hint on how to fix the name.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UnknownZone {
-    #[error("leave time_zone out for the machine's own zone")]
+    #[error("remove time_zone to use the machine's own zone")]
     Local,
     #[error("there are no time zones in {DATABASE}: install tzdata")]
     NoDatabase,
@@ -57,7 +56,8 @@ pub(super) enum UnknownZone {
     NothingSimilar,
 }
 
-/// Looks zones up. Nothing is read before it is needed: most nodes have no windows.
+/// Looks up time zones. Files are read only on first use, because most nodes have no maintenance
+/// windows.
 pub(super) struct Zones {
     root: PathBuf,
     database: OnceCell<Option<TimeZoneDatabase>>,
@@ -69,7 +69,7 @@ impl Zones {
         Self { root: root.to_owned(), database: OnceCell::new(), system: OnceCell::new() }
     }
 
-    /// The zone of that IANA name.
+    /// Returns the time zone with the given IANA name.
     pub(super) fn named(&self, name: &str) -> Result<TimeZone, UnknownZone> {
         if ["local", "localtime", "system"].contains(&name.to_ascii_lowercase().as_str()) {
             return Err(UnknownZone::Local);
@@ -83,7 +83,7 @@ impl Zones {
         Err(Self::help(name, database))
     }
 
-    /// The machine's own zone.
+    /// Returns the machine's time zone, detecting it on first use.
     pub(super) fn system(&self) -> &SystemZone {
         self.system.get_or_init(|| self.find_system())
     }
@@ -135,7 +135,8 @@ impl Zones {
     }
 }
 
-/// A zone that is a file of its own, without a name.
+/// Reads a time zone directly from a zone file, for an `/etc/localtime` that does not link to a
+/// named zone.
 fn read_zone_file(path: &Path) -> io::Result<TimeZone> {
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > LARGEST_ZONE_FILE {
@@ -145,8 +146,8 @@ fn read_zone_file(path: &Path) -> io::Result<TimeZone> {
     TimeZone::tzif("localtime", &data).map_err(io::Error::other)
 }
 
-/// One of the copies that the database has of all zones; those in `right/` count leap seconds, so
-/// that they are some seconds off.
+/// Returns whether `name` is one of the database's duplicate entries (`posix/`, `right/`,
+/// `localtime`). Zones in `right/` count leap seconds, so they are several seconds off.
 fn is_copy(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["posix/", "right/", "localtime"].iter().any(|prefix| name.starts_with(prefix))

@@ -1,4 +1,4 @@
-//! `rebootctl config` and `rebootctl windows`, as they are called.
+//! Tests the output and exit codes of `rebootctl config` and `rebootctl windows`.
 
 use clap::Args;
 use jiff::Timestamp;
@@ -75,12 +75,11 @@ fn what_a_stronger_file_replaces_is_said() {
         (ETC, NIGHT),
         (drop_in, "[[window]]\nstart = \"04:00\"\nlength = \"1h\"\n"),
     ]);
-    let said = "/etc/lockkeeper/lockkeeper.toml:3: window does not count: \
-                /etc/lockkeeper/conf.d/20-migrated.toml:1 is stronger\n";
+    let said = "/etc/lockkeeper/lockkeeper.toml:3: window is overridden by /etc/lockkeeper/conf.d/20-migrated.toml:1\n";
     let check = run_config(&machine, "check");
     assert!(check.out.contains(said), "{}{}", check.out, check.err);
     let show = run_config(&machine, "show");
-    assert_eq!((show.code, show.err.as_str()), (0, said), "beside the answer");
+    assert_eq!((show.code, show.err.as_str()), (0, said), "the warning goes to stderr");
 }
 
 #[test]
@@ -204,7 +203,7 @@ fn windows_as_json_has_the_documented_keys() {
     assert_eq!(open["closes"], "2026-11-21T05:00:00Z");
     assert_eq!(
         open["openings"][0]["opens"], "2026-11-22T01:00:00Z",
-        "the one that is open is not coming"
+        "the current opening must not be listed as upcoming"
     );
 
     let late = run_windows(&machine, "--json --at 2026-11-21T04:50:00Z", 0.0).json();

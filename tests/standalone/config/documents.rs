@@ -1,4 +1,4 @@
-//! The shipped file and the manual say what the program does.
+//! Checks that the shipped configuration file and the manual agree with the code.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -32,9 +32,10 @@ fn the_shipped_file_says_what_is_built_in() {
         if ["window", "freeze", "probe"].contains(&key) {
             assert!(shipped.origin.place().is_none(), "{key}");
         } else if released.split_whitespace().any(|word| word == key) {
-            assert!(shipped.origin.place().is_some(), "{key} is not there");
+            assert!(shipped.origin.place().is_some(), "{key} is missing from the shipped file");
         } else {
-            // During an upgrade the previous executor reads this file, and it refuses unknown keys.
+            // New keys must be commented out: during an upgrade the previous executor reads this
+            // file, and it rejects unknown keys.
             let comment = format!("\n# {} = {}", key.rsplit('.').next().unwrap(), shipped.value);
             assert!(
                 shipped.origin.place().is_none() && text.contains(&comment),
@@ -72,7 +73,7 @@ fn the_manual_has_every_key_with_its_built_in_value_and_no_other() {
         .collect();
     let documented: BTreeSet<&str> = keys.iter().map(|(key, _)| key.as_str()).collect();
     assert_eq!(documented, known_keys().collect::<BTreeSet<_>>());
-    assert_eq!(documented.len(), keys.len(), "each once");
+    assert_eq!(documented.len(), keys.len(), "a key is documented twice");
     for built_in in Machine::new(&[]).load().unwrap().keys {
         let row = keys.iter().find(|(key, _)| *key == built_in.key);
         let value = built_in.value.to_string();

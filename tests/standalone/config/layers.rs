@@ -1,4 +1,4 @@
-//! Which file is stronger, and what masks what.
+//! Tests how configuration files are found, read, merged by precedence, and masked.
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
@@ -59,7 +59,7 @@ fn of_drop_ins_with_one_name_only_the_strongest_is_read() {
     assert_eq!(machine.load().unwrap().settings.drain.wait, Duration::from_secs(60));
     machine.write(&format!("etc/{name}"), group("etc"));
     let loaded = machine.load().unwrap();
-    assert_eq!(loaded.settings.drain.wait, Duration::from_secs(5), "masked as a whole");
+    assert_eq!(loaded.settings.drain.wait, Duration::from_secs(5), "the masked file must be ignored entirely");
     assert_eq!(loaded.settings.lock.groups, ["etc"]);
     machine.write(&format!("run/{name}"), group("run"));
     let loaded = machine.load().unwrap();
@@ -112,7 +112,7 @@ fn keys_of_several_files_add_up_and_lists_are_replaced_as_a_whole() {
     assert_eq!(loaded.settings.workloads.ignore, ["c"]);
     let windows = &loaded.settings.schedule.windows;
     assert_eq!(windows.iter().map(|window| window.start.hour()).collect::<Vec<_>>(), [3]);
-    assert_eq!(loaded.settings.schedule.freezes.len(), 1, "nobody said anything of freezes");
+    assert_eq!(loaded.settings.schedule.freezes.len(), 1, "the later file does not override the freezes");
     assert_eq!(machine.origin(&loaded, "window[0].start"), format!("/{ETC}:4"));
     assert_eq!(machine.origin(&loaded, "freeze[0].from"), format!("/{SHIPPED}:10"));
     machine.write("run/lockkeeper/conf.d/none.toml", "window = []\nfreeze = []\n");
@@ -141,10 +141,10 @@ fn what_is_there_but_cannot_be_read_is_an_error() {
         told,
         [
             "/etc/lockkeeper/lockkeeper.toml: cannot be read: No such file or directory (os error 2)",
-            "/etc/lockkeeper/conf.d/bytes.toml: cannot be read: line 2 is not UTF-8: save it as that",
-            "/etc/lockkeeper/conf.d/device.toml: cannot be read: it is not a file",
+            "/etc/lockkeeper/conf.d/bytes.toml: cannot be read: line 2 is not valid UTF-8: save the file as UTF-8",
+            "/etc/lockkeeper/conf.d/device.toml: cannot be read: it is not a regular file",
             "/etc/lockkeeper/conf.d/dir.toml: cannot be read: it is a directory",
-            "/etc/lockkeeper/conf.d/fifo.toml: cannot be read: it is not a file",
+            "/etc/lockkeeper/conf.d/fifo.toml: cannot be read: it is not a regular file",
             "/etc/lockkeeper/conf.d/gone.toml: cannot be read: No such file or directory (os error 2)",
             "/etc/lockkeeper/conf.d/huge.toml: cannot be read: it is larger than 1048576 bytes",
         ]
@@ -172,7 +172,7 @@ fn a_file_may_be_saved_by_any_editor() {
     let machine = Machine::new(&[]);
     machine.write(ETC, b"\xff\xfea");
     let said = machine.load().unwrap_err().to_string();
-    assert!(said.ends_with("it begins as UTF-16, and is none: save it as UTF-8"), "{said}");
+    assert!(said.ends_with("is not valid UTF-16: save it as UTF-8"), "{said}");
 }
 
 #[test]

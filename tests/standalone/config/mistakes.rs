@@ -1,14 +1,14 @@
-//! Mistakes: each is told with its place, what is wrong, and what to do.
+//! Tests that each configuration error is reported with its location, the problem, and a hint.
 
 use lockkeeper_config::Kind;
 use proptest::prelude::*;
 
 use super::{ETC, Machine, etc, mistakes, told};
 
-/// What a file says, and what is told of it.
+/// Asserts for each `(configuration, message)` pair that loading gives exactly that one error.
 fn check(rows: &[(&str, &str)]) {
     for (text, expected) in rows {
-        assert_eq!(told(text), [*expected], "of {text:?}");
+        assert_eq!(told(text), [*expected], "for {text:?}");
     }
 }
 
@@ -36,11 +36,11 @@ fn unknown_keys_are_refused_with_the_key_that_was_meant() {
         ),
         (
             "[lock]\nstrategy = \"off\"",
-            "2:1: lock.strategy: unknown key; \"strategy\" stands at the top of the file, before the first [section]",
+            "2:1: lock.strategy: unknown key; \"strategy\" belongs at the top of the file, before the first [section]",
         ),
         (
             "[farm]\nname = \"x\"",
-            "1:2: farm: unknown key; rebootctl config show lists the keys there are",
+            "1:2: farm: unknown key; rebootctl config show lists all keys",
         ),
         (
             "check.\"first\\n\" = \"x\"",
@@ -52,7 +52,7 @@ fn unknown_keys_are_refused_with_the_key_that_was_meant() {
         ),
         (
             "[[window]]\nstart = \"02:00\"\nlength = \"1h\"\nuntil = \"03:00\"",
-            "4:1: window[0].until: unknown key; known here: \"days\", \"start\", \"length\", \"end\" or \"time_zone\"",
+            "4:1: window[0].until: unknown key; expected one of \"days\", \"start\", \"length\", \"end\" or \"time_zone\"",
         ),
         (
             "[[freeze]]\nfrom = \"2026-01-01\"\nto = \"2026-01-02\"\nreasons = \"x\"",
@@ -107,7 +107,7 @@ fn wrong_types_are_refused() {
         ),
         (
             "[window]\nstart = \"02:00\"\nlength = \"1h\"",
-            "1:1: window: needs a list of tables, found a table; write [[window]], with two brackets, above each",
+            "1:1: window: needs a list of tables, found a table; write [[window]], with double brackets, above each entry",
         ),
         ("window = [\"02:00\"]", "1:11: window[0]: needs a table, found a string"),
         ("[drain]\nwait = 5.0", "2:8: drain.wait: needs a string, found a float"),
@@ -162,10 +162,10 @@ fn a_rate_is_a_number_with_a_unit_and_not_too_slow() {
     let limit = |value: &str| format!("[download]\nlimit = \"{value}\"");
     let help = "write a rate such as \"500kB/s\", \"2MiB/s\" or \"10Mbit/s\"";
     for (value, problem) in [
-        ("2MiB", "is no rate"),
-        ("fast", "is no rate"),
-        ("1kB/s", "is too slow; at least \"64KiB/s\""),
-        ("99999999999999GB/s", "is too much"),
+        ("2MiB", "is not a valid rate"),
+        ("fast", "is not a valid rate"),
+        ("1kB/s", "is below the minimum of \"64KiB/s\""),
+        ("99999999999999GB/s", "is too large"),
     ] {
         let expected = format!("2:9: download.limit: \"{value}\" {problem}; {help}");
         assert_eq!(told(&limit(value)), [expected]);
@@ -199,21 +199,22 @@ fn windows_must_make_sense() {
     check(&[
         (
             &start("\"24:00\""),
-            "3:9: window[0].start: \"24:00\" is not a clock time; write \"00:00\", and the day after",
+            "3:9: window[0].start: \"24:00\" is not a clock time; write \"00:00\" and use the following day",
         ),
         (&start("02:00:30"), &format!("3:9: window[0].start: \"02:00:30\" {clock}")),
         (&start("2"), "3:9: window[0].start: needs a string, found an integer"),
         (
             &start("\"12am\""),
-            "3:9: window[0].start: \"12am\" is not a clock time; write \"00:00\" for midnight and \"12:00\" for noon: people mean both by this",
+            "3:9: window[0].start: \"12am\" is not a clock time; 12am and 12pm are ambiguous: write \"00:00\" \
+                for midnight or \"12:00\" for noon",
         ),
         (
             &(start("\"02:00\"") + "\nend = \"05:00\""),
-            "4:7: window[0].end: says something else than length; leave out one of the two",
+            "4:7: window[0].end: conflicts with length; remove either end or length",
         ),
         (
             "[[window]]\nstart = \"02:00\"\nend = \"2am\"",
-            "3:7: window[0].end: is the start as well; write length = \"1d\" in its place for a whole day",
+            "3:7: window[0].end: equals the start time; for a whole day, replace it with length = \"1d\"",
         ),
         ("[[window]]\nstart = \"02:00\"", "1:1: window[0].length: is missing; add length = \"4h\""),
         ("[[window]]\nlength = \"2h\"", "1:1: window[0].start: is missing; add start = \"02:00\""),
@@ -257,14 +258,14 @@ fn days_must_be_days() {
             &days("\"t\""),
             "4:8: window[0].days: \"t\" is not a day of the week; write days such as \"mon-fri\", \"sat,sun\", \"2nd tue\" or \"daily\"",
         ),
-        (&days("[]"), "4:8: window[0].days: names no day; leave it out for every day"),
+        (&days("[]"), "4:8: window[0].days: is empty; remove the key to select every day"),
         (&days("[1]"), "4:9: window[0].days: needs a string, found an integer"),
         (
             &days("[\"daly\"]"),
             "4:9: window[0].days: \"daly\" is not a day of the week; did you mean \"daily\"?",
         ),
     ]);
-    assert_eq!(told(&days("[\"mon-\", \"-fri\", \"mon-tue-wed\"]")).len(), 3, "all are told");
+    assert_eq!(told(&days("[\"mon-\", \"-fri\", \"mon-tue-wed\"]")).len(), 3, "all errors must be reported");
 }
 
 #[test]
@@ -283,7 +284,7 @@ fn time_zones_must_exist() {
         ),
         (
             &zone("localtime"),
-            "4:13: window[0].time_zone: unknown time zone \"localtime\"; leave time_zone out for the machine's own zone",
+            "4:13: window[0].time_zone: unknown time zone \"localtime\"; remove time_zone to use the machine's own zone",
         ),
     ]);
     for bad in [
@@ -309,7 +310,7 @@ fn freezes_must_make_sense() {
     check(&[
         (
             &freeze("\"2027-01-03\"", "\"2026-12-20\""),
-            "3:6: freeze[0].to: ends on 2026-12-20, before it begins on 2027-01-03; exchange them, or write to = \"2027-01-03\" for one day",
+            "3:6: freeze[0].to: ends on 2026-12-20, before it begins on 2027-01-03; swap the dates, or write to = \"2027-01-03\" for one day",
         ),
         (
             &freeze("\"20.12.2026\"", "\"2026-12-20\""),
@@ -325,7 +326,7 @@ fn freezes_must_make_sense() {
         ),
         (
             "[[freeze]]\nfrom = \"2026-12-20\"",
-            "1:1: freeze[0].to: is missing; write both from and to; the last date is frozen too",
+            "1:1: freeze[0].to: is missing; set both from and to; both dates are inclusive",
         ),
         (
             &freeze("2026-12-20T00:00:00", "\"2026-12-20\""),
@@ -342,16 +343,16 @@ fn names_and_addresses_must_have_their_form() {
         ("192.0.2.1:2379", "does not begin with http:// or https://"),
         ("http://192.0.2.1", "has no port"),
         ("http://[2001:db8::1]", "has no port"),
-        ("http://192.0.2.1:", "has no port from 1 to 65535 at its end"),
-        ("http://192.0.2.1:0", "has no port from 1 to 65535 at its end"),
-        ("http://192.0.2.1:+80", "has no port from 1 to 65535 at its end"),
-        ("http://192.0.2.1:65536", "has no port from 1 to 65535 at its end"),
-        ("http://192.0.2.1:2379/v3", "has no port from 1 to 65535 at its end"),
-        ("http://192.0.2.300:2379", "has no good host name or address"),
-        ("http://:2379", "has no good host name or address"),
-        ("http://a..b:2379", "has no good host name or address"),
-        ("http://user@host:2379", "has no good host name or address"),
-        ("http://2001:db8::1:2379", "has no good host name or address"),
+        ("http://192.0.2.1:", "does not end in a port from 1 to 65535"),
+        ("http://192.0.2.1:0", "does not end in a port from 1 to 65535"),
+        ("http://192.0.2.1:+80", "does not end in a port from 1 to 65535"),
+        ("http://192.0.2.1:65536", "does not end in a port from 1 to 65535"),
+        ("http://192.0.2.1:2379/v3", "does not end in a port from 1 to 65535"),
+        ("http://192.0.2.300:2379", "has an invalid host name or address"),
+        ("http://:2379", "has an invalid host name or address"),
+        ("http://a..b:2379", "has an invalid host name or address"),
+        ("http://user@host:2379", "has an invalid host name or address"),
+        ("http://2001:db8::1:2379", "has an invalid host name or address"),
     ] {
         let expected = format!("2:14: etcd.endpoints: \"{bad}\" {problem}; {form}");
         assert_eq!(told(&endpoint(bad)), [expected]);
@@ -359,43 +360,45 @@ fn names_and_addresses_must_have_their_form() {
     check(&[
         (
             &endpoint("https://etcd.example.com:2379"),
-            "2:13: etcd.endpoints: with https needs etcd.ca_file; name the file with the certificate of the CA that signed etcd's",
+            "2:13: etcd.endpoints: https requires etcd.ca_file; set it to the certificate of the CA that \
+                signed etcd's certificate",
         ),
         (
             "[etcd]\nendpoints = [\"http://a:1\", \"https://b:1\"]",
-            "2:13: etcd.endpoints: mixes http and https; write all of them with https://, so that nothing goes over the network in clear",
+            "2:13: etcd.endpoints: mixes http and https; use https:// for all endpoints, so that no traffic is unencrypted",
         ),
         (
             "[etcd]\nca_file = \"/etc/ca.pem\"",
-            "2:11: etcd.ca_file: is of no use while etcd.endpoints are http; write https:// there, or leave this out",
+            "2:11: etcd.ca_file: has no effect because etcd.endpoints are http; use an https:// URL, or remove this key",
         ),
         (
             "[etcd]\nuser = \"web\"",
-            "2:8: etcd.user: needs etcd.password_file beside it; set both, or none",
+            "2:8: etcd.user: also requires etcd.password_file; set both or neither",
         ),
         (
             "[etcd]\nkey_file = \"/etc/web.key\"",
-            "2:12: etcd.key_file: needs etcd.cert_file beside it; set both, or none",
+            "2:12: etcd.key_file: also requires etcd.cert_file; set both or neither",
         ),
         (
             "[etcd]\npassword_file = \"secret\"",
-            "2:17: etcd.password_file: \"secret\" is not an absolute path; write the whole path, beginning with \"/\", or \"\" for none",
+            "2:17: etcd.password_file: \"secret\" is not an absolute path; write a path that begins with \"/\", or \"\" for none",
         ),
         (
             "[etcd]\nuser = \"web:secret\"",
-            "2:8: etcd.user: \"web:secret\" cannot be a user of etcd; write the user's name alone; the password has a file of its own",
+            "2:8: etcd.user: \"web:secret\" is not a valid etcd user name; write only the user name; the \
+                password belongs in etcd.password_file",
         ),
         (
             "[etcd]\nendpoints = []",
-            "2:13: etcd.endpoints: has no endpoint; name at least one, such as \"http://192.0.2.10:2379\"",
+            "2:13: etcd.endpoints: has no endpoint; list at least one, such as \"http://192.0.2.10:2379\"",
         ),
         (
             "[lock]\ngroup = \"web servers\"",
-            "2:9: lock.group: \"web servers\" cannot be the name of a group; letters, digits, \".\" and \"-\" only",
+            "2:9: lock.group: \"web servers\" is not a valid group name; use only letters, digits, \".\" and \"-\"",
         ),
         (
             "[lock]\ngroup = \"\"",
-            "2:9: lock.group: \"\" cannot be the name of a group; letters, digits, \".\" and \"-\" only",
+            "2:9: lock.group: \"\" is not a valid group name; use only letters, digits, \".\" and \"-\"",
         ),
         (
             "[fleet]\nforget_after = \"never\"",
@@ -403,70 +406,70 @@ fn names_and_addresses_must_have_their_form() {
         ),
         (
             "[balancer]\naddress = \"web-1:8080\"",
-            "2:11: balancer.address: \"web-1:8080\" is no address; write an IP address or a host name, without a port",
+            "2:11: balancer.address: \"web-1:8080\" is not a valid address; write an IP address or a host name, without a port",
         ),
         (
             "[hooks]\nadvisory = [\"10-pool\"]",
-            "2:13: hooks.advisory: \"10-pool\" does not name a hook; write its point and its name, such as \"pre-apply/10-pool\"",
+            "2:13: hooks.advisory: \"10-pool\" does not name a hook; write POINT/NAME, such as \"pre-apply/10-pool\"",
         ),
         (
             "[hooks]\nadvisory = [\"pre-boot/10-pool\"]",
-            "2:13: hooks.advisory: unknown point \"pre-boot\" of \"pre-boot/10-pool\"; the points are \"pre-lock\", \"pre-apply\", \"pre-reboot\", \"post-boot\", \"in-service\", \"on-failure\" or \"*\"",
+            "2:13: hooks.advisory: unknown hook point \"pre-boot\" in \"pre-boot/10-pool\"; expected one of \"pre-lock\", \"pre-apply\", \"pre-reboot\", \"post-boot\", \"in-service\", \"on-failure\" or \"*\"",
         ),
         (
             "[hooks]\nadvisory = [\"pre-lock/\"]",
-            "2:13: hooks.advisory: \"pre-lock/\" does not name a hook; write the name of its file; \"*\" stands for anything",
+            "2:13: hooks.advisory: \"pre-lock/\" does not name a hook; write the hook's file name after the \"/\"; \"*\" is a wildcard",
         ),
         (
             "[hooks]\ntimeouts = [\"pre-apply/10-pool\"]",
-            "2:13: hooks.timeouts: \"pre-apply/10-pool\" is not a hook with its limit; write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"",
+            "2:13: hooks.timeouts: \"pre-apply/10-pool\" is not a valid hook timeout; write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"",
         ),
         (
             "[hooks]\ntimeouts = [\"pre-apply/10-pool=2d\"]",
-            "2:13: hooks.timeouts: \"pre-apply/10-pool=2d\" is not a hook with its limit; write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"",
+            "2:13: hooks.timeouts: \"pre-apply/10-pool=2d\" is not a valid hook timeout; write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"",
         ),
         (
             "[workloads]\nignore = [\"a b\"]",
-            "2:11: workloads.ignore: \"a b\" cannot be a name; write the name of a unit or container, such as \"backup*.service\"",
+            "2:11: workloads.ignore: \"a b\" is not a valid name; write the name of a unit or container, such as \"backup*.service\"",
         ),
         (
             "[workloads]\nusers = [\"al ice\"]",
-            "2:10: workloads.users: \"al ice\" cannot be the name of a user; write a user's name, such as \"alice\"",
+            "2:10: workloads.users: \"al ice\" is not a valid user name; write a user's name, such as \"alice\"",
         ),
         (
             "[containers]\npull = [\"a b\"]",
-            "2:9: containers.pull: \"a b\" cannot be the name of an image; write it as containers do, such as \"registry.example.com/shop/*\"",
+            "2:9: containers.pull: \"a b\" is not a valid image name; write an image reference, such as \"registry.example.com/shop/*\"",
         ),
         (
             "[slots]\ncarry = [\"/usr/lib\"]",
-            "2:10: slots.carry: \"/usr/lib\" cannot be carried over; write a path below /etc, such as \"/etc/ssh/ssh_host_*\"",
+            "2:10: slots.carry: \"/usr/lib\" cannot be copied into an image slot; write a path below /etc, such as \"/etc/ssh/ssh_host_*\"",
         ),
         (
             "[slots]\nshare = [\"/usr\"]",
-            "2:10: slots.share: \"/usr\" cannot be shared with a slot; write a folder with data, such as \"/srv\"",
+            "2:10: slots.share: \"/usr\" cannot be shared with an image slot; write a data directory, such as \"/srv\"",
         ),
         (
             "[slots]\nshare = [\"/srv\"]",
-            "2:9: slots.share: lacks \"/var\"; a slot cannot do without it: add it",
+            "2:9: slots.share: lacks \"/var\"; every image slot requires it, so add it to the list",
         ),
         (
             "[workloads]\nusers = [\"root\"]",
-            "2:10: workloads.users: root's containers are looked after without that; write a user's name, such as \"alice\"",
+            "2:10: workloads.users: root must not be listed, because its containers are always managed; write a user's name, such as \"alice\"",
         ),
         (
             "[services]\nnever = [\"db\"]",
-            "2:10: services.never: \"db\" is not a unit's whole name; write it with its kind, such as \"db.service\"",
+            "2:10: services.never: \"db\" is not a full unit name; add the unit type, as in \"db.service\"",
         ),
         (
             "[services]\nrestart = \"atuo\"",
-            "2:11: services.restart: unknown answer to services on old files \"atuo\"; did you mean \"auto\"? This version knows \"auto\", \"list\" or \"off\"",
+            "2:11: services.restart: unknown restart mode \"atuo\"; did you mean \"auto\"? This version knows \"auto\", \"list\" or \"off\"",
         ),
     ]);
     for bad in ["", "/", "a/b", "/a/", "//a", "/a b", "/ä"] {
         let found = mistakes(&format!("[etcd]\nprefix = \"{bad}\""));
-        assert_eq!(found[0].problem, format!("{bad:?} cannot be a prefix"));
+        assert_eq!(found[0].problem, format!("{bad:?} is not a valid prefix"));
     }
-    assert_eq!(told("[etcd]\nendpoints = [\"a\", \"http://b:1\", \"c\"]").len(), 2, "all are told");
+    assert_eq!(told("[etcd]\nendpoints = [\"a\", \"http://b:1\", \"c\"]").len(), 2, "all errors must be reported");
 }
 
 #[test]
@@ -499,7 +502,7 @@ fn what_is_not_toml_is_told_beside_the_other_mistakes() {
     assert_eq!(lines, [(1, Kind::Syntax), (3, Kind::BadValue), (4, Kind::Syntax)], "{found:#?}");
     let twice = told("[lock]\ngroup = \"a\"\ngroup = \"b\"");
     assert_eq!(twice, ["3:1: duplicate key"]);
-    // No consequences of what could not be parsed.
+    // A syntax error must not cause follow-up errors.
     let found = mistakes("[[window]]\nstart = 02:0\nlength = \"4h\"");
     assert!(found.iter().all(|error| error.kind == Kind::Syntax), "{found:#?}");
 }
@@ -547,15 +550,16 @@ fn packages_are_chosen_by_words_that_are_understood() {
     for (line, expected) in [
         (
             "origins = \"securty\"",
-            "unknown choice of archives \"securty\"; did you mean \"security\"? This version knows \"distribution\", \"security\" or \"all\"",
+            "unknown origins keyword \"securty\"; did you mean \"security\"? This version knows \"distribution\", \"security\" or \"all\"",
         ),
         (
             "origins = [\"o=Debian\", \"Docker\"]",
-            "\"Docker\" is no pattern of archives: \"Docker\" has no \"=\"; write such as \"o=Debian,n=${codename}-security\"",
+            "\"Docker\" is not a valid origin pattern: \"Docker\" has no \"=\"; write a pattern such as \
+                \"o=Debian,n=${codename}-security\"",
         ),
         (
             "deny = [\"Linux image\"]",
-            "\"Linux image\" cannot be the name of a package; write the name of a package, such as \"linux-image-*\"",
+            "\"Linux image\" is not a valid package name; write the name of a package, such as \"linux-image-*\"",
         ),
     ] {
         let found = told(&format!("[packages]\n{line}")).join("\n");
@@ -592,18 +596,18 @@ fn a_fleet_lock_needs_a_server_and_one_group() {
     );
     assert_eq!(
         told(&format!("{server}\ncert_file = \"/c\"")),
-        "3:13: fleet_lock.cert_file: needs fleet_lock.key_file beside it; set both, or none"
+        "3:13: fleet_lock.cert_file: also requires fleet_lock.key_file; set both or neither"
     );
     assert_eq!(
         told("[fleet_lock]\nurl = \"http://192.0.2.1\"\nca_file = \"/ca\""),
-        "3:11: fleet_lock.ca_file: is of no use while fleet_lock.url is not https; write https:// there, or leave this out"
+        "3:11: fleet_lock.ca_file: has no effect because fleet_lock.url is not https; use an https:// URL, or remove this key"
     );
     for (bad, problem) in [
-        ("lock.example.com", "is not a URL of HTTP"),
-        ("https://", "is not a URL of HTTP"),
-        ("ftp://lock.example.com", "is not a URL of HTTP"),
-        ("https://a@lock.example.com", "is more than a base URL"),
-        ("https://lock.example.com?a=b", "is more than a base URL"),
+        ("lock.example.com", "is not an HTTP or HTTPS URL"),
+        ("https://", "is not an HTTP or HTTPS URL"),
+        ("ftp://lock.example.com", "is not an HTTP or HTTPS URL"),
+        ("https://a@lock.example.com", "must not contain credentials, a query, a fragment or whitespace"),
+        ("https://lock.example.com?a=b", "must not contain credentials, a query, a fragment or whitespace"),
         ("https://lock.example.com/v1/pre-reboot", "is not the base URL"),
         ("https://lock.example.com/v1/", "is not the base URL"),
     ] {
@@ -618,20 +622,20 @@ fn a_fleet_lock_needs_a_server_and_one_group() {
 #[test]
 fn a_probe_that_asks_nothing_or_too_much_is_refused() {
     let probe = |rest: &str| format!("[[probe]]\nname = \"a\"\n{rest}");
-    let one = "1:1: probe[0]: does not ask exactly one thing; write one of http, tcp and command";
+    let one = "1:1: probe[0]: needs exactly one target; set one of http, tcp and command";
     check(&[
         (&probe(""), one),
         (&probe("tcp = \"a:1\"\nhttp = \"http://a\""), one),
         ("[[probe]]\ntcp = \"a:1\"", "1:1: probe[0].name: is missing; add name = \"shop\""),
         (
             "[[probe]]\nname = \"a b\"\ntcp = \"a:1\"",
-            "2:8: probe[0].name: \"a b\" cannot be the name of a probe; at most 64 letters, digits, \
+            "2:8: probe[0].name: \"a b\" is not a valid probe name; use at most 64 letters, digits, \
              \".\", \"_\" and \"-\"",
         ),
         (&probe("htp = \"http://a\""), "3:1: probe[0].htp: unknown key; did you mean \"http\"?"),
         (
             &probe("http = \"ftp://a/\""),
-            "3:8: probe[0].http: \"ftp://a/\" is not a URL of HTTP; write such as \
+            "3:8: probe[0].http: \"ftp://a/\" is not an HTTP or HTTPS URL; write a URL such as \
              \"http://127.0.0.1:8080/healthz\"",
         ),
         (
@@ -641,25 +645,25 @@ fn a_probe_that_asks_nothing_or_too_much_is_refused() {
         ),
         (
             &probe("command = [\"check\"]"),
-            "3:11: probe[0].command: names no program by its whole path; write the program's whole \
-             path first: [\"/usr/local/bin/check-db\", \"--fast\"]",
+            "3:11: probe[0].command: must begin with the absolute path of a program; write a list such as \
+                [\"/usr/local/bin/check-db\", \"--fast\"]",
         ),
         (
             &probe("http = \"http://a\"\nstatus = \"399-200\""),
-            "4:10: probe[0].status: \"399-200\" is no status of HTTP; write a status such as 204, or \
+            "4:10: probe[0].status: \"399-200\" is not an HTTP status or range; write a status such as 204, or \
              a range such as \"200-399\"",
         ),
         (
             &probe("http = \"http://a\"\nstatus = 99"),
-            "4:10: probe[0].status: 99 is out of range; 100 to 599",
+            "4:10: probe[0].status: 99 is out of range; use a number from 100 to 599",
         ),
         (
             &probe("tcp = \"a:1\"\nstatus = 200"),
-            "1:1: probe[0].status: is of no use without http; leave it out",
+            "1:1: probe[0].status: has no effect without http; remove this key",
         ),
         (
             &probe("http = \"http://a\"\nca_file = \"/a\""),
-            "1:1: probe[0].ca_file: is of no use without https; write https:// there, or leave it out",
+            "1:1: probe[0].ca_file: has no effect without https; use an https:// URL, or remove this key",
         ),
         (
             &probe("tcp = \"a:1\"\ntimeout = \"3m\""),
@@ -667,7 +671,7 @@ fn a_probe_that_asks_nothing_or_too_much_is_refused() {
         ),
         (
             &format!("{}{}", probe("tcp = \"a:1\"\n"), probe("tcp = \"a:2\"\n")),
-            "5:8: probe[1].name: \"a\" is the name of another probe, too; give each a name of its own",
+            "5:8: probe[1].name: duplicate probe name \"a\"; give each probe a unique name",
         ),
     ]);
 }
@@ -679,21 +683,21 @@ fn a_channel_has_a_name_an_address_and_a_root() {
     for (text, expected) in [
         ("name = \"stable\"", "channel.name: needs channel.urls"),
         (somewhere, "channel.urls: needs channel.name"),
-        ("name = \"a/b\"", "\"a/b\" is not the name of a channel"),
-        ("urls = [\"ftp://www.example.com\"]", "is not a URL of HTTP"),
-        ("urls = [\"\"]", "an address is empty"),
-        ("within = \"newest\"", "\"newest\" is no range of versions"),
-        ("root = \"\"\nname = \"stable\"", "channel.root: is needed"),
+        ("name = \"a/b\"", "\"a/b\" is not a valid channel name"),
+        ("urls = [\"ftp://www.example.com\"]", "is not an HTTP or HTTPS URL"),
+        ("urls = [\"\"]", "contains an empty URL"),
+        ("within = \"newest\"", "\"newest\" is not a valid version range"),
+        ("root = \"\"\nname = \"stable\"", "channel.root: is required"),
         ("omaha_url = \"http://u.example.com/\"", "channel.omaha_url: needs channel.omaha_app"),
         ("omaha_app = \"{1}\"", "channel.omaha_app: needs channel.omaha_url"),
-        ("omaha_app = \"a b\"", "\"a b\" is no id of an application"),
+        ("omaha_app = \"a b\"", "\"a b\" is not a valid application id"),
         (
             "graph_url = \"http://u.example.com/g\"\nomaha_url = \"http://u.example.com/\"\nomaha_app = \"1\"",
-            "channel.omaha_url: is of no use beside channel.graph_url",
+            "channel.omaha_url: conflicts with channel.graph_url",
         ),
         (
             "ca_file = \"/etc/ca.pem\"",
-            "channel.ca_file: is of no use while channel.urls are not https",
+            "channel.ca_file: has no effect because channel.urls are not https",
         ),
     ] {
         let found = told(text);

@@ -1,6 +1,6 @@
-//! Configuration: layers, values, mistakes and how they are told.
+//! Tests of configuration loading: file precedence, valid values, and error messages.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests may panic like the tests themselves")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic, like the tests themselves")]
 
 mod cli;
 mod documents;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 const ETC: &str = "etc/lockkeeper/lockkeeper.toml";
 
-/// A machine's root directory with configuration files in it.
+/// A temporary root directory that holds a machine's configuration files.
 struct Machine(TempDir);
 
 impl Machine {
@@ -48,7 +48,7 @@ impl Machine {
         config::load(self.0.path())
     }
 
-    /// Where a key comes from, without the root directory.
+    /// Returns the origin of `key`, with the temporary root directory removed from the path.
     fn origin(&self, loaded: &Loaded, key: &str) -> String {
         self.relative(&loaded.origin(key).unwrap().to_string())
     }
@@ -58,24 +58,25 @@ impl Machine {
     }
 }
 
-/// One file in /etc, and nothing else.
+/// Loads a configuration whose only file is `/etc/lockkeeper/lockkeeper.toml` with content `text`.
 fn etc(text: &str) -> Result<Loaded, ConfigErrors> {
     Machine::new(&[(ETC, text)]).load()
 }
 
-/// The mistakes in one file in /etc.
+/// Returns the errors in the configuration `text`. Panics if it is valid.
 fn mistakes(text: &str) -> Vec<ConfigError> {
     match etc(text) {
-        Ok(_) => panic!("taken for good:\n{text}"),
+        Ok(_) => panic!("invalid configuration was accepted:\n{text}"),
         Err(errors) => errors.0,
     }
 }
 
-/// The mistakes in one file in /etc, each as it is shown: `line:column: key: problem; help`.
+/// Returns the errors in the configuration `text`, each formatted as `line:column: key: problem;
+/// help`. Panics if it is valid.
 fn told(text: &str) -> Vec<String> {
     let machine = Machine::new(&[(ETC, text)]);
     match machine.load() {
-        Ok(_) => panic!("taken for good:\n{text}"),
+        Ok(_) => panic!("invalid configuration was accepted:\n{text}"),
         Err(errors) => {
             let shown = machine.relative(&errors.to_string());
             let place = "/etc/lockkeeper/lockkeeper.toml:";

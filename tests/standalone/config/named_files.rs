@@ -1,4 +1,5 @@
-//! The files that the configuration names are tested as the user who will read them. Needs root.
+//! Tests that files referenced by the configuration (certificates, tokens and so on) are checked
+//! with the permissions of the agent's user. Needs root.
 
 use std::{
     fs,
@@ -12,7 +13,8 @@ use super::{ETC, Machine};
 
 const EXTRA_GROUP: u32 = 4321;
 
-/// A machine outside `/tmp`, which the agent's sandbox hides. `@` in `config` stands for the path of `/file`.
+/// Creates a test root with a file `/file`; `@` in `config` is replaced with that file's path. The
+/// root is in `/run`, because the agent's sandbox hides `/tmp`.
 fn machine(config: &str, content: &str, mode: u32) -> Machine {
     let machine = Machine(tempfile::tempdir_in("/run").unwrap());
     fs::set_permissions(machine.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -63,7 +65,7 @@ fn every_named_file_must_be_readable_and_usable() {
         assert!(problems(&private).contains("no such file"), "{key}");
 
         let found = problems(&machine(&config, "\n", 0o644));
-        assert!(found.contains("/file"), "{key}: an empty file passed: {found}");
+        assert!(found.contains("/file"), "{key}: an empty file was accepted: {found}");
     }
 }
 

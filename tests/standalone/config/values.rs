@@ -1,4 +1,4 @@
-//! Good values: what they mean.
+//! Tests that valid configuration values produce the expected settings.
 
 use std::{path::Path, time::Duration};
 
@@ -26,7 +26,7 @@ use super::{ETC, Machine, etc};
 fn with(text: &str) -> Loaded {
     match etc(text) {
         Ok(loaded) => loaded,
-        Err(errors) => panic!("refused:\n{text}\n{errors}"),
+        Err(errors) => panic!("valid configuration was rejected:\n{text}\n{errors}"),
     }
 }
 
@@ -104,7 +104,7 @@ fn every_key_arrives_where_it_belongs() {
     assert_eq!(settings.fleet, rules);
     assert_eq!(settings.drain.wait, secs(6));
     assert_eq!(settings.balancer.address.as_deref(), Some("2001:db8::7"));
-    assert_eq!(settings.hooks.limit("pre-apply/10-pool"), secs(65 * 60), "the first that fits");
+    assert_eq!(settings.hooks.limit("pre-apply/10-pool"), secs(65 * 60), "the first match wins");
     assert_eq!(settings.hooks.limit("in-service/10-pool"), secs(2 * 60));
     assert_eq!(settings.hooks.limit("in-service/20-pool"), secs(15 * 60));
     assert!(settings.hooks.is_advisory("post-boot/mail"));
@@ -192,7 +192,7 @@ fn days_are_named_alone_in_ranges_over_the_week_end_and_in_lists() {
         assert_eq!(loaded.settings.schedule.windows[0].days, expected, "{text}");
     }
     let loaded = with("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\n");
-    assert_eq!(loaded.settings.schedule.windows[0].days, week, "no days are every day");
+    assert_eq!(loaded.settings.schedule.windows[0].days, week, "the default is every day");
 }
 
 #[test]
