@@ -1,6 +1,6 @@
-//! The package says truly what the programs are built of (`scripts/crates`).
+//! Checks the SBOM and the licence list that `scripts/crates` generates against `Cargo.lock`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
-#![expect(clippy::disallowed_methods, reason = "runs the script that writes the lists")]
+#![expect(clippy::disallowed_methods, reason = "runs the script that generates the lists")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Name and version.
+/// A crate's name and version.
 type Crate = (String, String);
 
 fn table(file: &str) -> toml::Table {
@@ -23,7 +23,7 @@ fn word(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-/// Each crate of `Cargo.lock`, with the digest that cargo has checked.
+/// Returns each crate in `Cargo.lock` with its checksum, which cargo has verified.
 fn locked() -> BTreeMap<Crate, Option<String>> {
     let packages = table("Cargo.lock")["package"].as_array().unwrap().clone();
     let field = |package: &toml::Value, name: &str| {
@@ -57,7 +57,7 @@ fn every_crate_in_the_programs_is_listed_with_its_licence() {
     for name in ["tokio", "reqwest", "zbus", "etcd-client", "bollard", "tough", "redb"] {
         assert!(listed.contains(name), "{name}");
     }
-    // What only tests use is not in the programs.
+    // Dev-dependencies are not linked into the programs, so they must not be listed.
     assert!(!listed.contains("proptest"));
     assert!(!listed.contains("lockkeeper-core"));
     assert!(licences.contains("Permission is hereby granted, free of charge"));

@@ -1,9 +1,11 @@
-//! The manual pages and the completions are made of the programs themselves and of the shipped files.
-//! `BLESS=1 cargo test --test repository manual::` writes them.
+//! Generates the manual pages and shell completions from the command-line definitions and the
+//! shipped files, and checks that the committed copies are up to date.
+//!
+//! Run `BLESS=1 cargo test --test repository manual::` to regenerate them.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 #![expect(
     clippy::disallowed_methods,
-    reason = "asks the environment whether to write, and runs our programs"
+    reason = "reads BLESS from the environment, and runs lockkeeper's programs"
 )]
 
 use std::{
@@ -20,28 +22,28 @@ use lockkeeper_rebootctl::Args;
 use roff::{Roff, bold, roman};
 
 const PAGES: &str = "docs/man";
-/// The three shells, and where Debian's packages of them look for what others bring.
+/// Each supported shell, and the path from which it loads `rebootctl`'s completions on Debian.
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "usr/share/bash-completion/completions/rebootctl"),
     (Shell::Zsh, "usr/share/zsh/vendor-completions/_rebootctl"),
     (Shell::Fish, "usr/share/fish/vendor_completions.d/rebootctl.fish"),
 ];
-/// What `rebootctl` ends with (`cli::error`).
+/// The exit codes of `rebootctl`, as defined in `src/rebootctl/error.rs`.
 const CODES: [(&str, &str); 7] = [
-    ("0", "Done."),
-    ("1", "Failed, or refused with a reason."),
-    ("2", "The command line is wrong."),
+    ("0", "Success."),
+    ("1", "The command failed or was refused; the error message gives the reason."),
+    ("2", "The command line is invalid."),
     ("3", "The configuration has errors."),
     ("4", "The agent cannot be reached."),
-    ("5", "The lock store cannot be reached, or is not one."),
-    ("6", "rebootctl doctor found trouble."),
+    ("5", "The lock store cannot be reached, or is not usable as a lock store."),
+    ("6", "rebootctl doctor found problems."),
 ];
 
 fn tree() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Compares a file with what it is to be, or writes it.
+/// Asserts that the file at `path` has the expected content. With `BLESS` set, writes it first.
 fn is_current(path: &Path, wanted: &[u8]) {
     if std::env::var_os("BLESS").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -58,7 +60,7 @@ fn rebootctl() -> clap::Command {
     command
 }
 
-/// The page of a command and those of all below it, by file name.
+/// Renders the manual pages of `command` and all its subcommands into `rendered`, by file name.
 fn pages(command: &clap::Command, name: &str, found: &mut BTreeMap<String, Vec<u8>>) {
     let below: Vec<_> = command
         .get_subcommands()
@@ -86,7 +88,7 @@ fn pages(command: &clap::Command, name: &str, found: &mut BTreeMap<String, Vec<u
     }
 }
 
-/// What clap knows nothing of.
+/// Renders the EXIT STATUS and SEE ALSO sections, which clap does not generate.
 fn ending(name: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);
@@ -115,12 +117,12 @@ fn each_command_has_its_page() {
     let entries = fs::read_dir(tree().join(PAGES)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let found: BTreeSet<_> = names.filter(|name| name.starts_with("rebootctl")).collect();
-    assert_eq!(found, wanted.into_keys().collect(), "of commands that are no more");
+    assert_eq!(found, wanted.into_keys().collect(), "remove the pages of commands that no longer exist");
 }
 
 #[test]
 fn the_shells_complete_what_the_program_takes() {
-    // clap_complete would offer hidden commands, too.
+    // Filter out hidden commands, which `clap_complete` would otherwise offer.
     let all = Args::command();
     let visible = clap::Command::new("rebootctl")
         .version(env!("CARGO_PKG_VERSION"))
@@ -133,7 +135,8 @@ fn the_shells_complete_what_the_program_takes() {
     }
 }
 
-/// The shipped files say what each key means, and other tests that they say what is built in.
+/// The configuration pages embed the shipped files, whose comments explain each key. Other tests
+/// check that those files match the defaults.
 #[test]
 fn the_pages_of_the_configuration_have_the_shipped_files() {
     for (page, shipped, installed, what, reader) in [
@@ -160,14 +163,14 @@ fn the_pages_of_the_configuration_have_the_shipped_files() {
         roff.control("SH", ["SYNOPSIS"]).text([bold(installed)]);
         if reader == "lockkeeperd" {
             roff.control("SH", ["DESCRIPTION"]).text([roman(
-                "Keys that do not exist are refused, and the files are read in this order, \
-                 of which a later one is stronger: /usr/lib/lockkeeper/lockkeeper.toml, \
-                 /etc/lockkeeper/lockkeeper.toml, and the drop-ins *.toml of \
-                 /usr/lib/lockkeeper/conf.d, /etc/lockkeeper/conf.d and /run/lockkeeper/conf.d by \
-                 their names. systemctl reload lockkeeperd takes changes over.",
+                "Unknown keys are rejected. The files are read in this order, and later files override earlier \
+                    ones: /usr/lib/lockkeeper/lockkeeper.toml, /etc/lockkeeper/lockkeeper.toml, and then the \
+                    *.toml drop-ins in /usr/lib/lockkeeper/conf.d, /etc/lockkeeper/conf.d and \
+                    /run/lockkeeper/conf.d, sorted by file name. Run systemctl reload lockkeeperd to apply \
+                    changes.",
             )]);
         }
-        roff.control("SH", ["WHAT IS SHIPPED"]).control("EX", []);
+        roff.control("SH", ["SHIPPED CONFIGURATION"]).control("EX", []);
         for line in fs::read_to_string(tree().join(shipped)).unwrap().lines() {
             roff.text([roman(line)]);
         }
@@ -182,7 +185,7 @@ fn the_pages_of_the_configuration_have_the_shipped_files() {
     }
 }
 
-/// The pages of the services are written by hand.
+/// The services' manual pages are not generated, so they can fall behind `--help`.
 #[test]
 fn the_pages_of_the_services_know_each_option() {
     for (program, page) in [
@@ -200,7 +203,6 @@ fn the_pages_of_the_services_know_each_option() {
     }
 }
 
-/// groff complains of what it does not know.
 #[test]
 fn every_page_can_be_read() {
     let entries = fs::read_dir(tree().join(PAGES)).unwrap();

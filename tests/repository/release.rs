@@ -1,5 +1,5 @@
-//! `scripts/release` on a repository and with a key of the test's own. The package that is built there is a
-//! real and small one, so that nothing has to be compiled.
+//! Tests `scripts/release` in a temporary repository with a temporary GPG key. The build is
+//! replaced by a script that makes a minimal real package, so that nothing has to be compiled.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "runs the script as a maintainer does")]
 
@@ -12,7 +12,7 @@ use std::{
 use tempfile::TempDir;
 
 const MAINTAINER: &str = "Maintainer <maintainer@example.com>";
-/// A package with the version of debian/changelog, as `make deb` leaves it.
+/// A stand-in for `make deb` that builds an empty package with the version from `debian/changelog`.
 const BUILD: &str = r#"#!/bin/sh
 set -e
 mkdir -p root/DEBIAN build
@@ -21,7 +21,7 @@ printf 'Package: lockkeeper\nVersion: %s\nArchitecture: all\nMaintainer: Nobody 
 dpkg-deb --root-owner-group --build root build
 "#;
 
-/// A maintainer's machine: a clone with one commit, and a key.
+/// A temporary maintainer environment: a git repository with one commit, and a signing key.
 struct Desk(TempDir);
 
 impl Desk {
@@ -116,7 +116,8 @@ impl Desk {
         }
     }
 
-    /// What a release that is refused says; nothing has come of it.
+    /// Runs the release script, asserts that it fails without creating files or a tag, and returns
+    /// its output.
     fn refusal(&self) -> String {
         let output = self.command("scripts/release", &[]);
         assert_eq!(output.status.code(), Some(1), "{}", said(&output));
@@ -142,7 +143,7 @@ fn a_release_is_built_summed_signed_and_tagged() {
     let version = env!("CARGO_PKG_VERSION");
     let dry = desk.run("scripts/release", &["--dry-run"]);
     assert!(dry.contains(&format!("{version} is ready")), "{dry}");
-    assert!(!desk.path("tree/build").exists(), "a dry run leaves nothing");
+    assert!(!desk.path("tree/build").exists(), "a dry run must not create files");
     assert_eq!(desk.run("git", &["tag"]), "");
 
     let folder = desk.run("scripts/release", &[]);
@@ -155,7 +156,7 @@ fn a_release_is_built_summed_signed_and_tagged() {
     let (deb, source) =
         (format!("lockkeeper_{version}_all.deb"), format!("lockkeeper-{version}.tar.gz"));
     assert_eq!(names, ["SHA256SUMS", "SHA256SUMS.asc", &source, &deb]);
-    // As somebody does who has downloaded it.
+    // Verify the checksums and the signature, as a user would after downloading the release.
     let at = folder.to_str().unwrap();
     desk.run(
         "sh",

@@ -1,14 +1,14 @@
-//! The crates that lockkeeper is made of can be had with the Rust that Cargo.toml names. That our own code
-//! can, clippy says (`incompatible_msrv`).
+//! Checks that no dependency requires a newer Rust than the `rust-version` in `Cargo.toml`. Clippy
+//! checks lockkeeper's own code (`incompatible_msrv`).
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
-#![expect(clippy::disallowed_methods, reason = "asks cargo")]
+#![expect(clippy::disallowed_methods, reason = "runs cargo metadata")]
 
 use std::process::Command;
 
 use semver::Version;
 use serde_json::Value;
 
-/// `1.89` and `1.89.0` are the same.
+/// Parses a Rust version, treating `1.89` as `1.89.0`.
 fn version(text: &str) -> Version {
     let zeros = ".0".repeat(2 - text.matches('.').count());
     Version::parse(&format!("{text}{zeros}")).unwrap()
@@ -29,11 +29,11 @@ fn no_crate_asks_for_a_newer_rust_than_ours() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree: Value = serde_json::from_slice(&output.stdout).unwrap();
     let crates = tree["packages"].as_array().unwrap();
-    assert!(crates.len() > 100, "only {}", crates.len());
+    assert!(crates.len() > 100, "found only {} crates", crates.len());
 
     let ours = version(env!("CARGO_PKG_RUST_VERSION"));
     let asks =
         |one: &Value| Some((version(one["rust_version"].as_str()?), one["name"].to_string()));
     let newer: Vec<_> = crates.iter().filter_map(asks).filter(|(rust, _)| *rust > ours).collect();
-    assert_eq!(newer, [], "raise rust-version in Cargo.toml, or take earlier versions of these");
+    assert_eq!(newer, [], "raise rust-version in Cargo.toml, or use older versions of these crates");
 }

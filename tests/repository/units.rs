@@ -1,5 +1,6 @@
-//! What the package installs agrees with itself and with the programs: units, bus policy, users, paths.
-#![expect(clippy::disallowed_methods, reason = "runs the tools that judge the installed files")]
+//! Checks that the files in the package (systemd units, D-Bus policy, users, paths) are valid and
+//! consistent with each other and with the programs.
+#![expect(clippy::disallowed_methods, reason = "runs the tools that validate the shipped files")]
 #![allow(clippy::unwrap_used)] // also outside of test functions
 
 use std::{
@@ -36,7 +37,7 @@ fn text(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The values of a key of a unit file, in order.
+/// Returns all values of `key` in a unit file, in order.
 fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
     unit.lines()
         .filter_map(|line| line.split_once('='))
@@ -84,7 +85,8 @@ fn systemd_finds_nothing_to_complain_about() {
     assert_eq!(said(&output), "");
 }
 
-/// A boot must not wait for ever, and only the target, for which nothing else waits, waits for us.
+/// The health check at boot must time out, and must delay only `boot-complete.target`, which no
+/// other unit waits for.
 #[test]
 fn a_boot_is_not_held_up_by_our_verdict_on_it() {
     let unit = text(BOOT_COMPLETE);
@@ -109,10 +111,10 @@ fn a_boot_is_not_held_up_by_our_verdict_on_it() {
     assert!(help.status.success() && said(&help).contains("--wait"), "{}", said(&help));
     let minutes = |text: &str| text.trim_end_matches(char::is_alphabetic).parse::<u32>().unwrap();
     let wait = values(&unit, "ExecStart")[0].rsplit(' ').next().unwrap();
-    assert!(minutes(values(&unit, "TimeoutStartSec")[0]) > minutes(wait), "it says no by itself");
+    assert!(minutes(values(&unit, "TimeoutStartSec")[0]) > minutes(wait), "rebootctl must time out before systemd kills it");
 }
 
-/// For a folder that is named in the unit's own name.
+/// The instance name of the refresh units is the channel's directory.
 #[test]
 fn signatures_of_channels_are_renewed_by_a_timer() {
     let directory = tempfile::tempdir().unwrap();
@@ -133,8 +135,9 @@ fn signatures_of_channels_are_renewed_by_a_timer() {
     assert!(help.status.success(), "{}", said(&help));
 }
 
-/// Tenths of `systemd-analyze security`'s exposure, 0 (best) to 100. To be lowered, not raised. Each unit says
-/// why it goes without a fence. The one for updates at boot is left out: it runs dpkg, which may do anything.
+/// Each limit is an exposure score of `systemd-analyze security` in tenths, from 0 (best) to 100.
+/// Limits may be lowered, but not raised. Each unit file explains the sandbox options that it
+/// omits. The unit for updates at boot is excluded: it runs dpkg, which may do anything.
 #[test]
 fn the_services_stay_as_fenced_in_as_they_are() {
     for (unit, tenths) in
@@ -171,12 +174,13 @@ fn only_what_has_to_reaches_the_network_for_root() {
     }
 }
 
-/// In a system container the boot id is the host's in each /proc that is remounted, as for these fences.
+/// In a system container, a freshly mounted `/proc` shows the host's boot id. These sandboxes
+/// remount `/proc`, so they must bind-mount the original `/proc/sys`.
 #[test]
 fn only_a_boot_id_of_this_boot_is_seen() {
     for unit in [DAEMON, EXECUTOR].map(text) {
         assert_eq!(values(&unit, "BindReadOnlyPaths"), ["/proc/sys"]);
-        assert_eq!(values(&unit, "ProcSubset"), [""; 0], "it hides the boot id");
+        assert_eq!(values(&unit, "ProcSubset"), [""; 0], "ProcSubset would hide the boot id");
     }
 }
 
@@ -197,7 +201,7 @@ fn a_call_on_the_bus_starts_the_executor() {
     assert_eq!(values(&unit, "BusName"), [EXECUTOR_NAME]);
     let service = installed(EXECUTOR).file_name().unwrap().to_str().unwrap().to_owned();
     assert_eq!(values(&activation, "SystemdService"), [service]);
-    assert!(!unit.lines().any(|line| line == "[Install]"), "the executor is started by calls only");
+    assert!(!unit.lines().any(|line| line == "[Install]"), "the executor must be started only by D-Bus activation");
 }
 
 #[test]
@@ -248,12 +252,12 @@ fn each_user_is_made_before_it_is_needed() {
     };
     let hubs = user(HUB, "hub/usr/lib/sysusers.d/lockkeeper-hub.conf");
     let user = user(DAEMON, "usr/lib/sysusers.d/lockkeeper.conf");
-    assert!(!text(POLICY).contains(&hubs), "the hub, which the network reaches, gives no orders");
+    assert!(!text(POLICY).contains(&hubs), "the hub is exposed to the network, so it must have no D-Bus access");
     assert!(text(POLICY).contains(&format!("<policy user=\"{user}\">")));
     assert!(text(POLICY).contains(&format!("<policy group=\"{user}\">")));
 }
 
-/// As systemd does it at the first start of a machine whose image has no machine id.
+/// Runs `systemctl preset-all`, as systemd does on the first boot of an image without a machine id.
 #[test]
 fn only_the_agent_is_enabled_where_everything_is() {
     let root = tempfile::tempdir().unwrap();
@@ -272,8 +276,8 @@ fn only_the_agent_is_enabled_where_everything_is() {
     assert_eq!(links.collect::<Vec<_>>(), ["lockkeeperd.service"]);
 }
 
-/// What needrestart would restart of these where it restarts by itself, with a `rebootctl` that says
-/// `shown` and ends with `code`.
+/// Returns those of `units` that needrestart would restart in automatic mode, given a fake
+/// `rebootctl` that prints `config_json` and exits with `code`.
 fn needrestart_restarts(shown: &[u8], code: u8, units: &[&str]) -> Vec<String> {
     const PROGRAM: &str = "/usr/bin/rebootctl";
     let folder = tempfile::tempdir().unwrap();
@@ -284,7 +288,7 @@ fn needrestart_restarts(shown: &[u8], code: u8, units: &[&str]) -> Vec<String> {
     let snippet = text("etc/needrestart/conf.d/lockkeeper.conf");
     assert_eq!(snippet.matches(PROGRAM).count(), 2);
     fs::write(at("snippet"), snippet.replace(PROGRAM, &at("rebootctl"))).unwrap();
-    // As needrestart reads it, and then asks for each service.
+    // Load the snippet the way needrestart does, then look up each service in `override_rc`.
     let script = "our %nrconf = (override_rc => { qr(^dbus) => 0 }); \
         eval do { local(@ARGV, $/) = shift; <> }; die $@ if $@; \
         for my $unit (@ARGV) { \

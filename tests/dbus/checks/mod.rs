@@ -1,4 +1,5 @@
-//! The admin's own programs, run: real ones, on a real bus, by a stand-in for systemd that runs them.
+//! Tests running the admin's health checks and probes. Real programs are run over a real D-Bus bus
+//! by a fake systemd.
 
 #![allow(clippy::disallowed_methods)] // tests start the programs they test
 #![allow(clippy::unwrap_used, clippy::expect_used)] // also outside of test functions
@@ -20,11 +21,11 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 use zbus::Connection;
 
-/// No step of a test takes longer.
+/// The timeout for each step of a test.
 const DEADLINE: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(20);
 
-/// A machine in a directory, with a systemd of its own.
+/// A temporary root directory with a private bus and a fake systemd.
 struct Machine {
     root: TempDir,
     bus: Bus,
@@ -71,7 +72,7 @@ impl Machine {
         timeout(DEADLINE, scripts::run(&self.client, &order)).await.unwrap().unwrap()
     }
 
-    /// What the executor's `Verify` says.
+    /// Calls the executor's `Verify` method and returns the failures that it reports.
     async fn failing(&self) -> Vec<String> {
         let connection = self.bus.connect().await;
         let state = tempfile::tempdir().unwrap();
@@ -109,7 +110,7 @@ async fn a_program_gets_its_arguments_its_input_and_a_clean_environment() {
     let ended = machine.run("a", b"read\n", LONG).await;
     assert_eq!(ended.said, "2 $one more /root \nread\nwrong\n");
     assert_eq!(machine.run("a", b"", LONG).await.said, "2 $one more /root \nwrong\n");
-    assert!(machine.units.lock().unwrap().is_empty(), "nothing is left");
+    assert!(machine.units.lock().unwrap().is_empty(), "the transient unit must be cleaned up");
 }
 
 #[tokio::test]
@@ -136,7 +137,7 @@ async fn a_run_that_was_begun_before_is_waited_for_and_not_doubled() {
     let machine = Machine::new().await;
     machine.script("a", "mkdir \"${0%/*}/here\" || exit 9; sleep 0.5; rmdir \"${0%/*}/here\"");
     let first = machine.run("a", b"", LONG);
-    // Whoever began it is gone before it has ended.
+    // Abandon the first run while its script is still running.
     let _ = timeout(Duration::from_millis(200), first).await;
     assert_eq!(machine.run("a", b"", LONG).await.end, End::Well);
     assert_eq!(machine.started.lock().unwrap().len(), 2);
@@ -188,7 +189,7 @@ async fn each_check_that_fails_is_named_and_only_those() {
 #[tokio::test]
 async fn the_checks_of_others_are_called_as_they_expect() {
     let machine = Machine::new().await;
-    // Without a first line, and not executable: it is bash's.
+    // greenboot checks are run with bash, so they need neither a shebang nor the executable bit.
     machine.write(
         "etc/greenboot/check/required.d/01.sh",
         0o644,
@@ -270,5 +271,5 @@ async fn a_method_that_an_older_program_lacks_is_recognized() {
     let (name, path) = (Some("org.freedesktop.DBus"), "/org/freedesktop/DBus");
     let call = async |method| client.call_method(name, path, name, method, &()).await.unwrap_err();
     assert!(is_unknown_method(&call("CancelDownloads").await));
-    assert!(!is_unknown_method(&call("GetNameOwner").await), "only its argument is missing");
+    assert!(!is_unknown_method(&call("GetNameOwner").await), "the method exists; only its argument is missing");
 }

@@ -1,5 +1,6 @@
-//! systemd as far as one-shot transient services go: it runs the program, with what is to be read and
-//! written, ends its whole process group after its time, and tells how it ended until it is cleared away.
+//! A fake systemd that supports one-shot transient services. It runs the program with the given
+//! file descriptors, kills its process group on timeout, and reports the result until the unit is
+//! stopped.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +27,7 @@ pub enum Error {
     UnitNotLoaded(String),
 }
 
-/// How a unit stands.
+/// The state and exit status of a fake unit.
 #[derive(Clone, Debug)]
 pub struct Standing {
     active: &'static str,
@@ -40,11 +41,11 @@ const RUNNING: Standing = Standing { active: "activating", ..NEW };
 
 pub type Units = Arc<Mutex<BTreeMap<String, Standing>>>;
 
-/// The manager.
+/// A fake of systemd's manager object.
 #[derive(Default)]
 pub struct Systemd {
     pub units: Units,
-    /// Names that were started, in order, with how many ran at that moment.
+    /// The units that were started, in order, each with the number of units running at that moment.
     pub started: Arc<Mutex<Vec<(String, usize)>>>,
 }
 
@@ -67,7 +68,7 @@ type Auxiliary = Vec<(String, Vec<(String, OwnedVariant)>)>;
 
 #[zbus::interface(name = "org.freedesktop.systemd1.Manager")]
 impl Systemd {
-    #[allow(clippy::unused_self, reason = "methods of an interface have it")]
+    #[allow(clippy::unused_self, reason = "D-Bus interface methods must take self")]
     fn list_units_by_patterns(&self, states: Vec<String>, patterns: Vec<String>) -> Vec<Row> {
         drop((states, patterns));
         Vec::new()
@@ -116,19 +117,20 @@ impl Systemd {
         path("job")
     }
 
-    #[allow(clippy::unused_self, reason = "methods of an interface have it")]
+    #[allow(clippy::unused_self, reason = "D-Bus interface methods must take self")]
     fn reset_failed_unit(&self, name: &str) -> Result<(), Error> {
         Err(Error::UnitNotLoaded(format!("Unit {name} not loaded.")))
     }
 }
 
-/// A word of a command as the program gets it: two dollar signs are one, and one begins a variable.
+/// Unescapes a command argument as systemd does: `$$` becomes `$`. Panics on a single `$`, which
+/// systemd would expand as a variable.
 fn expanded(word: &str) -> String {
     let plain = word.split("$$").inspect(|part| assert!(!part.contains('$'), "{word}"));
     plain.collect::<Vec<_>>().join("$")
 }
 
-/// What is to be run.
+/// The command, environment, timeout and standard streams of a transient service.
 #[derive(Default)]
 struct Order {
     argv: Vec<String>,
@@ -150,7 +152,7 @@ impl Order {
             match &*name {
                 "ExecStart" => {
                     let all = Vec::<(String, Vec<String>, bool)>::try_from(value).unwrap();
-                    let [(program, argv, _)] = &all[..] else { panic!("one program") };
+                    let [(program, argv, _)] = &all[..] else { panic!("expected exactly one ExecStart command") };
                     assert_eq!(*program, argv[0]);
                     order.argv = argv.iter().map(|word| expanded(word)).collect();
                 }

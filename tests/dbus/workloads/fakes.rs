@@ -1,4 +1,5 @@
-//! systemd's and logind's managers as far as lockkeeper calls them, on a test's own bus.
+//! Fakes of systemd, logind, machined and `NetworkManager` for a test's private bus. They implement
+//! only the calls that lockkeeper makes.
 
 use std::{
     sync::{Arc, Mutex},
@@ -7,7 +8,7 @@ use std::{
 
 use zbus::{Connection, DBusError, ObjectPath, OwnedObjectPath, fdo, object_server::SignalEmitter};
 
-/// An error as systemd names it.
+/// D-Bus errors with the names that systemd uses.
 #[derive(Debug, DBusError)]
 #[zbus(prefix = "org.freedesktop.systemd1")]
 pub enum SystemdError {
@@ -17,19 +18,20 @@ pub enum SystemdError {
     AlreadySubscribed(String),
 }
 
-/// A manager whose units have telling names.
+/// A fake systemd manager. A unit's name determines the result of starting it: `good.service`
+/// succeeds, `bad.service` fails, and `slow.service` never finishes.
 #[derive(Default)]
 pub struct Systemd {
     subscribed: bool,
     jobs: u32,
-    /// Names that `ResetFailedUnit` was called with.
+    /// The unit names passed to `ResetFailedUnit`.
     pub reset: Arc<Mutex<Vec<String>>>,
-    /// How often userspace has restarted; `None`: a systemd that does not say.
+    /// The value of `SoftRebootsCount`. `None` simulates a systemd without that property.
     pub soft_reboots: Option<u32>,
 }
 
 impl Systemd {
-    /// Serves as long as the connection it answers with lives.
+    /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         bus.object_server().at("/org/freedesktop/systemd1", self).await.unwrap();
         bus.request_name("org.freedesktop.systemd1").await.unwrap();
@@ -50,7 +52,7 @@ impl Systemd {
         Ok(())
     }
 
-    #[allow(clippy::unused_self, reason = "methods of an interface have it")]
+    #[allow(clippy::unused_self, reason = "D-Bus interface methods must take self")]
     fn load_unit(&self, name: &str) -> Result<OwnedObjectPath, SystemdError> {
         Err(SystemdError::NoSuchUnit(format!("Unit name {name} is not valid.")))
     }
@@ -60,7 +62,8 @@ impl Systemd {
         Err(SystemdError::NoSuchUnit(format!("Unit {name} not loaded.")))
     }
 
-    /// Answers after the job is done, as a busy systemd may: among many other jobs.
+    /// Simulates a busy systemd: emits `JobRemoved` for many other jobs and for this one before
+    /// replying.
     async fn start_unit(
         &mut self,
         name: &str,
@@ -100,7 +103,7 @@ impl Systemd {
     ) -> zbus::Result<()>;
 }
 
-/// An error as logind names it.
+/// D-Bus errors with the names that logind uses.
 #[derive(Debug, DBusError)]
 #[zbus(prefix = "org.freedesktop.login1")]
 pub enum LoginError {
@@ -109,7 +112,7 @@ pub enum LoginError {
     OperationInProgress(String),
 }
 
-/// How a fake logind answers to `RebootWithFlags`.
+/// The fake logind's response to `RebootWithFlags`.
 #[derive(Clone, Copy)]
 pub enum Answer {
     Yes,
@@ -118,16 +121,16 @@ pub enum Answer {
     InProgress,
 }
 
-/// logind's manager.
+/// A fake of logind's manager object.
 pub struct Login {
     pub inhibitors: Vec<(String, String, String, String, u32, u32)>,
     pub answer: Answer,
     pub preparing: bool,
-    /// Number, name, and whether they linger.
+    /// Each user's UID, name, and whether lingering is enabled.
     pub users: Vec<(u32, &'static str, bool)>,
     /// How long `ListInhibitors` takes.
     pub delay: Duration,
-    /// Reboots it was asked for, by method and argument.
+    /// The reboot requests received, each as method name and argument.
     pub asked: Arc<Mutex<Vec<String>>>,
 }
 
@@ -143,7 +146,7 @@ impl Login {
         }
     }
 
-    /// Serves as long as the connection it answers with lives.
+    /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         for (uid, _, linger) in &self.users {
             bus.object_server().at(user_path(*uid), User { linger: *linger }).await.unwrap();
@@ -163,7 +166,7 @@ impl Login {
 
     fn list_users(&self) -> Vec<(u32, String, OwnedObjectPath)> {
         let row = |(uid, name, _): &(u32, &str, bool)| (*uid, (*name).to_owned(), user_path(*uid));
-        // One whose last session ends just now.
+        // Also list a user whose object is gone, as if their last session had just ended.
         let gone = (77, "gone".to_owned(), user_path(77));
         self.users.iter().map(row).chain([gone]).collect()
     }
@@ -198,7 +201,7 @@ fn user_path(uid: u32) -> OwnedObjectPath {
     ObjectPath::try_from(format!("/org/freedesktop/login1/user/_{uid}")).unwrap().into()
 }
 
-/// A user, as logind shows one.
+/// A fake of logind's user object.
 struct User {
     linger: bool,
 }
@@ -211,11 +214,12 @@ impl User {
     }
 }
 
-/// machined's manager: each machine's name, what runs it, and its unit.
+/// A fake of machined's manager object. Each entry is a machine's name, the program that registered
+/// it, and its unit.
 pub struct Machines(pub Vec<(&'static str, &'static str, &'static str)>);
 
 impl Machines {
-    /// Serves as long as the connection it answers with lives.
+    /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         for (name, _, unit) in &self.0 {
             bus.object_server().at(machine_path(name), Machine { unit }).await.unwrap();
@@ -241,7 +245,7 @@ fn machine_path(name: &str) -> OwnedObjectPath {
     ObjectPath::try_from(format!("/org/freedesktop/machine1/machine/{name}")).unwrap().into()
 }
 
-/// A machine, as machined shows one.
+/// A fake of machined's machine object.
 struct Machine {
     unit: &'static str,
 }
@@ -256,11 +260,11 @@ impl Machine {
 
 type BoxError = zbus::BoxDBusError;
 
-/// `NetworkManager`, as far as lockkeeper asks it; `None`: it does not say.
+/// A fake `NetworkManager` with only the `Metered` property. With `None`, reading it fails.
 pub struct NetworkManager(pub Option<u32>);
 
 impl NetworkManager {
-    /// Serves as long as the connection it answers with lives.
+    /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         bus.object_server().at("/org/freedesktop/NetworkManager", self).await.unwrap();
         bus.request_name("org.freedesktop.NetworkManager").await.unwrap();
@@ -272,6 +276,6 @@ impl NetworkManager {
 impl NetworkManager {
     #[zbus(property)]
     fn metered(&self) -> fdo::Result<u32> {
-        self.0.ok_or_else(|| fdo::Error::Failed("it is not well".to_owned()))
+        self.0.ok_or_else(|| fdo::Error::Failed("simulated failure".to_owned()))
     }
 }

@@ -1,4 +1,5 @@
-//! The executor's D-Bus service, and the callers of systemd and logind, on a real bus.
+//! Tests the executor's D-Bus service, and the clients for systemd and logind, on a real bus with
+//! fake services.
 
 #![allow(clippy::disallowed_methods)] // tests start the programs they test
 #![allow(clippy::unwrap_used, clippy::expect_used)] // also outside of test functions
@@ -25,9 +26,9 @@ use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 use zbus::{Connection, Variant, wire::StructureBuilder};
 
-/// No step of a test takes longer.
+/// The timeout for each step of a test.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Longer than any test.
+/// An idle timeout for the executor that is longer than any test.
 const NEVER_IDLE: Duration = Duration::from_secs(3600);
 
 struct Served {
@@ -35,12 +36,13 @@ struct Served {
     state: TempDir,
 }
 
-/// What root has to say of releases and images that failed, beside the service's other files.
+/// Executor state files that deny failed releases (`channel/releases.json`) and a failed container
+/// image (`recreated.json`).
 const RELEASES: &str = r#"{"schema":1,"current":null,"denied":["1.0.0","2.0.0"]}"#;
 const RECREATED: &str = r#"{"schema":1,"cycle":null,"changes":[],"pulled":[],"denied":[
     {"engine":"docker","reference":"web:1","id":"sha256:0123456789abcdef","why":"it is unhealthy"}]}"#;
 
-/// The service on `bus`, for calls of `users`. Returns when its name is there.
+/// Starts the executor on `bus`, accepting calls from `users`. Returns once it owns its bus name.
 async fn serve(bus: &Bus, users: Vec<u32>, idle: Duration) -> Served {
     let connection = bus.connect().await;
     let state = tempfile::tempdir().unwrap();
@@ -56,7 +58,7 @@ async fn serve(bus: &Bus, users: Vec<u32>, idle: Duration) -> Served {
         }
     })
     .await
-    .expect("the name appears");
+    .expect("the executor should acquire its bus name");
     Served { task, state }
 }
 
@@ -69,18 +71,18 @@ fn own_user() -> u32 {
     rustix::process::getuid().as_raw()
 }
 
-/// Name and text of a D-Bus error reply.
+/// Returns the name and message of a D-Bus error reply. Panics on any other result.
 fn reply<T>(result: zbus::Result<T>) -> (String, String) {
     match result {
         Err(zbus::Error::MethodError(name, text, _)) => {
             (name.to_string(), text.unwrap_or_default())
         }
-        Err(other) => panic!("another error: {other:?}"),
-        Ok(_) => panic!("no error"),
+        Err(other) => panic!("expected a method error, got {other:?}"),
+        Ok(_) => panic!("expected an error, but the call succeeded"),
     }
 }
 
-/// A well-formed argument of this D-Bus type.
+/// Returns a dummy argument of the given D-Bus type.
 fn argument(signature: &str) -> Variant<'static> {
     match signature {
         "s" => "".into(),
@@ -179,14 +181,14 @@ async fn an_error_tells_its_whole_story() {
 async fn it_leaves_and_frees_its_name_when_nobody_calls() {
     let bus = Bus::start();
     let served = serve(&bus, vec![own_user()], Duration::from_millis(50)).await;
-    timeout(DEADLINE, served.task).await.expect("it leaves").unwrap().unwrap();
+    timeout(DEADLINE, served.task).await.expect("the executor should exit").unwrap().unwrap();
     assert!(!has_owner(&bus.connect().await).await);
 }
 
 #[tokio::test]
 async fn it_stays_as_long_as_a_call_is_in_progress() {
     let bus = Bus::start();
-    // The call takes longer than the service would stay idle.
+    // The call takes longer than the executor's idle timeout.
     let login = Login { delay: Duration::from_millis(1500), ..Login::new(Answer::Yes) };
     let _login = login.serve(bus.connect().await).await;
     let _manager = fakes::Systemd::default().serve(bus.connect().await).await;
@@ -195,7 +197,7 @@ async fn it_stays_as_long_as_a_call_is_in_progress() {
     let served = serve(&bus, vec![own_user()], Duration::from_millis(700)).await;
     let answer = executor.reboot(&boot::boot_id().unwrap(), false).await.unwrap();
     assert_eq!(answer.parse().unwrap(), RebootReport::Accepted);
-    timeout(DEADLINE, served.task).await.expect("it leaves").unwrap().unwrap();
+    timeout(DEADLINE, served.task).await.expect("the executor should exit").unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -203,7 +205,7 @@ async fn it_ends_when_the_bus_does() {
     let bus = Bus::start();
     let served = serve(&bus, vec![own_user()], NEVER_IDLE).await;
     drop(bus);
-    let end = timeout(DEADLINE, served.task).await.expect("it ends").unwrap();
+    let end = timeout(DEADLINE, served.task).await.expect("the executor should exit").unwrap();
     assert!(matches!(end, Err(ServiceError::Closed)), "{end:?}");
 }
 
@@ -213,11 +215,11 @@ async fn the_call_that_activates_the_program_is_answered() {
     let bus = Bus::start_with(Some((EXECUTOR_NAME, program)));
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
-    let call = timeout(DEADLINE, executor.reboot("now", false)).await.expect("an answer");
+    let call = timeout(DEADLINE, executor.reboot("now", false)).await.expect("the call should get a reply");
     let (name, _) = reply(call);
     let expected = if own_user() == 0 { "InvalidArgument" } else { "AccessDenied" };
     assert_eq!(name, format!("org.lockkeeper1.Error.{expected}"));
-    // It can be asked what it offers.
+    // The activated executor supports introspection.
     let object = zbus::Proxy::new(&client, EXECUTOR_NAME, EXECUTOR_PATH, EXECUTOR_NAME);
     let text = object.await.unwrap().introspect().await.unwrap();
     for verb in [
@@ -258,7 +260,7 @@ async fn a_reboot_is_of_the_boot_it_was_asked_in_soft_reboots_counted() {
         let answer = executor.reboot(&boot, false).await.unwrap();
         assert_eq!(answer.parse().unwrap(), report, "{boot}");
     }
-    // Soft-reboots are off unless they are asked for.
+    // Soft reboots are disabled by default, so a full reboot is requested.
     assert_eq!(*asked.lock().unwrap(), ["RebootWithFlags 1"]);
 }
 
@@ -291,7 +293,7 @@ async fn a_short_way_respects_inhibitors_and_never_becomes_another_request() {
     assert!(asked.lock().unwrap().is_empty());
 }
 
-/// A fake logind, and us as its client.
+/// Starts a fake logind, and returns a client for it and the connection that serves it.
 async fn logind(bus: &Bus, login: Login) -> (Systemd, Connection) {
     let served = login.serve(bus.connect().await).await;
     (Systemd::new(bus.connect().await), served)
@@ -319,7 +321,7 @@ async fn an_inhibitor_refuses_the_reboot_before_logind_is_asked() {
 async fn without_logind_nobody_inhibits_a_shutdown() {
     let bus = Bus::start();
     let systemd = Systemd::new(bus.connect().await);
-    // A logind that is only being restarted leaves its inhibitors, and this machine may have some.
+    // Inhibitor files survive a restart of logind, and the test host may have some.
     let left = std::fs::read_dir("/run/systemd/inhibit").into_iter().flatten().count();
     let evidence = systemd.inhibitors().await;
     assert_eq!(evidence == Evidence::No, left == 0, "{evidence:?}");
@@ -365,13 +367,13 @@ async fn jobs_are_awaited_even_when_they_end_before_systemd_answers() {
     let _manager = manager.serve(bus.connect().await).await;
     let systemd = Systemd::new(bus.connect().await);
     let names = ["good.service", "bad.service", "none.service"].map(str::to_owned);
-    let ends = timeout(DEADLINE, systemd.start(&names, DEADLINE)).await.expect("an end").unwrap();
+    let ends = timeout(DEADLINE, systemd.start(&names, DEADLINE)).await.expect("the jobs should finish").unwrap();
     assert_eq!(ends["good.service"], Started::Done);
     assert_eq!(ends["bad.service"], Started::Ended("failed".to_owned()));
     let Started::Refused(why) = &ends["none.service"] else { panic!("{ends:?}") };
     assert!(why.contains("not found"), "{why}");
     assert_eq!(*reset.lock().unwrap(), names);
-    // A second time on the same connection: systemd says that we have subscribed already.
+    // On a second call over the same connection, `Subscribe` fails with `AlreadySubscribed`.
     let again = systemd.start(&names[..1], DEADLINE).await.unwrap();
     assert_eq!(again["good.service"], Started::Done);
 }
@@ -451,7 +453,7 @@ async fn what_failed_is_denied_until_an_admin_lifts_it_and_nothing_else_is_lifte
 #[tokio::test]
 async fn a_connection_is_metered_when_network_manager_says_so_and_not_where_it_is_not_there() {
     let bus = Bus::start();
-    assert!(!is_metered(&bus.connect().await).await.unwrap(), "nobody is there to say");
+    assert!(!is_metered(&bus.connect().await).await.unwrap(), "NetworkManager is not running");
     for (says, expected) in [(0, false), (1, true), (2, false), (3, true), (4, false)] {
         let manager = NetworkManager(Some(says)).serve(bus.connect().await).await;
         assert_eq!(is_metered(&bus.connect().await).await.unwrap(), expected, "{says}");
@@ -459,7 +461,7 @@ async fn a_connection_is_metered_when_network_manager_says_so_and_not_where_it_i
     }
     let _ill = NetworkManager(None).serve(bus.connect().await).await;
     let why = is_metered(&bus.connect().await).await.unwrap_err().to_string();
-    assert!(why.contains("it is not well"), "{why}");
+    assert!(why.contains("simulated failure"), "{why}");
 }
 
 #[tokio::test]

@@ -1,17 +1,19 @@
-//! Which file uses which. A name counts for the file that its path names, also if that file only re-exports it.
-//! The exception is a name that a file takes from a parent module: that counts for the file that defines it.
+//! Builds the import graph of the source files and finds cycles in it. An import is an edge to the
+//! file in its path, even if that file only re-exports the item. The exception is an item imported
+//! from a parent module, which is an edge to the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 
-/// A path that begins with the crate's folder: `core::time::Now` is `["core", "time", "Now"]`.
+/// A Rust path that starts with the crate's directory: `core::time::Now` is `["core", "time",
+/// "Now"]`.
 pub type Name = Vec<String>;
 
-/// The files that each file uses.
+/// Maps each source file to the files that it uses.
 pub type Graph = BTreeMap<Name, BTreeSet<Name>>;
 
-/// `files` has the code of each module, without comments and tests.
+/// Builds the import graph. `files` maps each module to its code, without comments and tests.
 pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
     let import = Regex::new(r"(?m)^ *(?:pub(?:\([^)]*\))? )?use ([^;]+);|pub\(in [^)]*\)").unwrap();
     let path = Regex::new(r"(?-u)(\.\.|\.)?(\w+(?:::\w+)*)").unwrap();
@@ -36,9 +38,10 @@ pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
     files.iter().map(|(file, code)| (file.clone(), used(file, code))).collect()
 }
 
-/// One circle, if there is any: each file uses the next, and the last is the first again.
+/// Returns an import cycle, if there is one. Each file in it uses the next, and the first file is
+/// repeated at the end.
 pub fn circle(mut graph: Graph) -> Option<Vec<String>> {
-    // A file that uses none of the remaining ones is in no circle.
+    // Repeatedly remove files that use none of the remaining files: they cannot be in a cycle.
     loop {
         let remaining: BTreeSet<Name> = graph.keys().cloned().collect();
         graph.retain(|_, used| !used.is_disjoint(&remaining));
@@ -59,12 +62,13 @@ pub fn circle(mut graph: Graph) -> Option<Vec<String>> {
 
 struct Tree<'a> {
     files: &'a BTreeMap<Name, String>,
-    /// What a name stands for in a file, as its `use` spells it.
+    /// Maps a file and a name that it imports to the path in the `use` statement.
     imported: BTreeMap<(Name, String), Name>,
 }
 
 impl Tree<'_> {
-    /// The file from which `user` takes the item that `path` names in `file`. `None` for a module.
+    /// Resolves `path`, as written in `file`, to the file from which `user` gets the item. Returns
+    /// `None` if the path names a module.
     fn home(&self, user: &[String], file: &[String], path: &[String]) -> Option<Name> {
         let (first, rest) = path.split_first()?;
         let child = [file, &path[..1]].concat();
@@ -86,7 +90,7 @@ fn words(path: &str) -> Name {
     path.split("::").map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// The names that a `use` brings in, each with its whole path.
+/// Flattens a `use` tree into the names that it imports, each with its full path.
 fn leaves(tree: &str) -> Vec<(String, Name)> {
     let (mut open, mut found) = (Vec::new(), Vec::new());
     for piece in tree.split_inclusive(['{', '}', ',']) {

@@ -1,5 +1,6 @@
-//! What the compiler cannot check of the structure: the core is pure, the executor has no network client, files
-//! are short and do not use each other in a circle, and ARCHITECTURE.md lists every crate.
+//! Checks architecture rules that the compiler cannot: `core` is pure, the executor links no
+//! network client, files are short and have no import cycles, and ARCHITECTURE.md lists every
+//! crate.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
 mod imports;
@@ -9,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What decisions may not touch.
+/// I/O, clock and async APIs that the `core` crate must not use.
 const IMPURE: &[&str] = &[
     "std::fs",
     "std::net",
@@ -24,7 +25,7 @@ const IMPURE: &[&str] = &[
     "async fn",
 ];
 
-/// A longer file usually has two jobs.
+/// The line limit for source files. A longer file usually has more than one responsibility.
 const LONGEST: usize = 600;
 
 fn sources(folder: &Path) -> Vec<PathBuf> {
@@ -43,14 +44,14 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
 
-/// The module that a file holds.
+/// Returns the module path of a source file.
 fn module(path: &Path) -> imports::Name {
     let inside = path.strip_prefix(root()).unwrap().with_extension("");
     let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
     words.filter(|word| word != "mod" && word != "lib").collect()
 }
 
-/// The code of a file, without its comments.
+/// Returns the content of a source file without its comments.
 fn code(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap();
     let lines = text.lines().map(|line| line.split("//").next().unwrap_or_default());
@@ -66,17 +67,17 @@ fn every_crate_is_in_the_overview() {
     }
 }
 
-/// A linked crate leaves the paths of its source files in a program, for panic messages.
+/// Detects linked crates by their source paths, which remain in a binary for panic messages.
 ///
-/// `hyper` is there for the sockets of container engines. It brings `h2` along, because cargo gives all programs the
-/// features that etcd's client asks for.
+/// `hyper` is allowed, because the executor needs it for the container engines' sockets. It pulls
+/// in `h2`, because cargo enables the features that the etcd client needs for all programs.
 #[test]
 fn the_executor_links_no_network_client() {
     let executor = fs::read(env!("CARGO_BIN_EXE_lockkeeper-executor")).unwrap();
     let agent = fs::read(env!("CARGO_BIN_EXE_lockkeeperd")).unwrap();
     for name in ["reqwest", "rustls", "tokio-rustls", "hyper-rustls", "tonic", "etcd-client"] {
         let source = regex::bytes::Regex::new(&format!(r"/{name}-[0-9.]+/src/")).unwrap();
-        assert!(source.is_match(&agent), "the agent links {name}, so the search is broken");
+        assert!(source.is_match(&agent), "the agent links {name} but it was not found, so the detection is broken");
         assert!(!source.is_match(&executor), "the executor links {name}");
     }
 }
@@ -87,8 +88,8 @@ fn no_files_use_each_other_in_a_circle() {
     let without_tests = |path: &Path| tests.split(&code(path)).next().unwrap().to_owned();
     let files = sources(&root()).iter().map(|path| (module(path), without_tests(path))).collect();
     let graph = imports::graph(&files);
-    assert!(graph.values().flatten().count() > graph.len(), "hardly any import was understood");
-    assert_eq!(imports::circle(graph), None, "move what they share to a file of its own");
+    assert!(graph.values().flatten().count() > graph.len(), "too few imports were recognized");
+    assert_eq!(imports::circle(graph), None, "move the items that these files share to a separate file");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! As much of Markdown as our pages use: blocks of code, code in a line, links, headings.
+//! A minimal Markdown parser for the project's documentation: code blocks, inline code, links and
+//! headings.
 
 use std::{
     collections::BTreeSet,
@@ -8,22 +9,22 @@ use std::{
 
 use regex::Regex;
 
-/// A piece of a page.
+/// A code block, inline code span or link target, with its line number.
 pub struct Piece {
     pub text: String,
-    /// Of a fenced block.
+    /// The language tag of a fenced code block; empty for other snippets.
     pub language: String,
     pub line: usize,
 }
 
-/// A document.
+/// A parsed Markdown file.
 pub struct Page {
     pub path: PathBuf,
-    /// Fenced, or indented after an empty line.
+    /// The code blocks, either fenced or indented after an empty line.
     pub blocks: Vec<Piece>,
-    /// `code` in a line.
+    /// The inline code spans.
     pub spans: Vec<Piece>,
-    /// Where links lead.
+    /// The targets of the page's links.
     pub links: Vec<Piece>,
 }
 
@@ -37,7 +38,7 @@ impl Page {
             let (text, language) = (text.to_owned(), language.to_owned());
             Piece { text, language, line }
         };
-        // Whether a block is open, and whether it is fenced.
+        // `open` is true inside an indented code block, and `fenced` inside a fenced one.
         let (mut open, mut fenced, mut after_empty) = (false, false, true);
         for (number, line) in text.lines().enumerate().map(|(index, line)| (index + 1, line)) {
             let is_indented = line.starts_with("    ") && (open || after_empty);
@@ -64,23 +65,23 @@ impl Page {
                 links.extend(link.captures_iter(line).map(|found| piece(&found[1], "", number)));
             }
         }
-        assert!(!fenced, "{}: a block has no end", path.display());
+        assert!(!fenced, "{}: unterminated code block", path.display());
         Self { path, blocks, spans, links }
     }
 
-    /// `docs/lock.md`.
+    /// Returns the page's path relative to the repository, such as `docs/lock.md`.
     pub fn name(&self) -> String {
         let top = Path::new(env!("CARGO_MANIFEST_DIR"));
         self.path.strip_prefix(top).unwrap().display().to_string()
     }
 
-    /// All code, with its line.
+    /// Returns all code blocks and inline code spans, with their line numbers.
     pub fn code(&self) -> impl Iterator<Item = (&str, usize)> {
         self.blocks.iter().chain(&self.spans).map(|piece| (piece.text.as_str(), piece.line))
     }
 }
 
-/// What a link says after `#` to come to each heading.
+/// Returns the link anchor (the part after `#`) of each heading in `text`.
 pub fn sections(text: &str) -> BTreeSet<String> {
     let headings = text.lines().filter(|line| line.starts_with('#'));
     let letters = |heading: &str| -> String {

@@ -1,5 +1,5 @@
-//! What the pages at the top and under docs/ name is there: commands with their options,
-//! configuration, other pages and their sections, targets of make, shipped files.
+//! Checks that everything mentioned in the top-level pages and in `docs/` exists: commands and
+//! their options, configuration keys, links, make targets and shipped files.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
 mod markdown;
@@ -33,12 +33,13 @@ fn pages() -> Vec<Page> {
     paths.into_iter().map(Page::read).collect()
 }
 
-/// Nothing is wrong with any page; else all of it is shown.
+/// Fails the test with all of `problems`, if there are any.
 fn none(wrong: &[String]) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What `rebootctl` says against these arguments. `mention`: a text may name a command without all it needs.
+/// Returns the usage error that `rebootctl` gives for `arguments`, if any. With `allow_incomplete`,
+/// required arguments may be missing, because prose may mention a command without them.
 fn refused(arguments: &[String], mention: bool) -> Option<String> {
     let given = std::iter::once("rebootctl").chain(arguments.iter().map(String::as_str));
     let error = Args::try_parse_from(given).err()?;
@@ -86,7 +87,7 @@ fn each_example_of_a_configuration_is_good() {
     for page in pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
             fs::write(&file, &block.text).unwrap();
-            // An example may begin with the file it is for.
+            // An example may start with a comment that gives the path of its file.
             let place = block.text.lines().next().and_then(|line| line.strip_prefix("# /"));
             let whose = match place {
                 Some(path) if path.ends_with("/hub.toml") => "hub",
@@ -101,7 +102,7 @@ fn each_example_of_a_configuration_is_good() {
             wrong.extend(error.map(|error| format!("{}:{}: {error}", page.name(), block.line)));
             seen.insert((whose, page.name()));
         }
-        // Nobody would try it.
+        // A TOML block that is not marked as `toml` would escape this check.
         let bare = page
             .blocks
             .iter()
@@ -127,11 +128,11 @@ fn each_link_leads_to_a_page_and_a_section() {
                 if file.is_empty() { page.path.clone() } else { page.path.with_file_name(file) };
             let is_there = match fs::read_to_string(&path) {
                 Ok(text) => section.is_empty() || sections(&text).contains(section),
-                // A picture is no text.
+                // Images cannot be read as text, so only check that the file exists.
                 Err(_) => section.is_empty() && path.is_file(),
             };
             if !is_there {
-                wrong.push(format!("{}:{}: {} leads nowhere", page.name(), link.line, link.text));
+                wrong.push(format!("{}:{}: broken link to {}", page.name(), link.line, link.text));
             }
         }
     }
@@ -150,7 +151,7 @@ fn each_page_is_in_the_table_of_the_readme() {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "the lab, which types them, is in Python")]
+#[allow(clippy::disallowed_methods, reason = "runs the cluster lab's Python script")]
 fn each_command_block_is_typed_on_a_node_or_left_out_with_a_reason() {
     let script = tree().join("tests/cluster/lab/blocks.py");
     let done = std::process::Command::new("python3").arg(script).output().unwrap();

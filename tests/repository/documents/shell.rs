@@ -1,22 +1,23 @@
-//! Calls of a program in the examples, as a shell would take them apart.
+//! Finds invocations of a program in documentation examples, and splits them into arguments roughly
+//! as a shell would.
 
-/// One call.
+/// One invocation of a program in an example.
 pub struct Call {
     pub arguments: Vec<String>,
-    /// There is more that the text does not say (`…`).
+    /// Whether the example omits further arguments with `…`.
     pub is_cut: bool,
 }
 
-/// What stands in examples for a value that has a form.
+/// Placeholders that the examples use for typed values, each with a valid substitute.
 const VALUES: [(&str, &str); 2] = [("RFC3339", "2026-12-24T02:30:00Z"), ("N", "2")];
 
-/// The calls of `program` in this code.
+/// Returns all invocations of `program` in `code`.
 pub fn calls(code: &str, program: &str) -> Vec<Call> {
     let whole = code.replace("\\\n", " ");
     whole.lines().filter_map(|line| after(line, program)).map(call).collect()
 }
 
-/// What follows the program's name, where it stands as a command.
+/// Returns the rest of the line if `line` invokes `program`.
 fn after<'a>(line: &'a str, program: &str) -> Option<&'a str> {
     let words = line.trim_start().trim_start_matches("$ ").trim_start_matches("sudo ");
     let words = words.strip_prefix("ExecStart=/usr/bin/").unwrap_or(words);
@@ -24,14 +25,14 @@ fn after<'a>(line: &'a str, program: &str) -> Option<&'a str> {
     (rest.is_empty() || rest.starts_with(' ')).then_some(rest)
 }
 
-/// Arguments up to a comment, another command, or a column of words for people. What may be left out
-/// (`[--json]`) is there.
+/// Splits `text` into arguments. Stops at a comment, a shell operator, or three spaces (which start
+/// a column of explanations). Optional arguments such as `[--json]` are included.
 fn call(text: &str) -> Call {
     let (mut words, mut word, mut quoted, mut blanks) = (Vec::new(), String::new(), false, 0);
     for letter in text.chars() {
         match letter {
             '"' => quoted = !quoted,
-            // `--reason "…"`: a value that anybody fills in.
+            // A quoted ellipsis, as in `--reason "…"`, is a placeholder for a value.
             '…' if quoted => word.push('.'),
             _ if quoted => word.push(letter),
             ' ' => {
@@ -58,7 +59,7 @@ fn call(text: &str) -> Call {
         value.map_or(word, |(_, value)| (*value).to_owned())
     };
     let mut arguments: Vec<String> = words.into_iter().map(value).collect();
-    // After an option it is that option's value.
+    // An ellipsis after an option is that option's value; elsewhere it marks omitted arguments.
     let is_option = |at: usize| at > 0 && arguments[at - 1].starts_with("--");
     let cut = (0..arguments.len()).find(|at| arguments[*at] == "…" && !is_option(*at));
     arguments.truncate(cut.unwrap_or(arguments.len()));
