@@ -1,4 +1,5 @@
-//! Somebody takes this machine as it is, though something is missing after an update or a reboot.
+//! Implements `rebootctl accept`: an administrator accepts the machine's current state, although
+//! workloads or checks are still failing after an update or a reboot.
 
 use lockkeeper_api::{
     agent::{AcceptRequest, AcceptedDoc},
@@ -23,7 +24,7 @@ use zbus::Connection;
 
 use super::{input::now, snapshot::Snapshot};
 
-/// Why accepting has failed. Print it with [`chain`].
+/// Why `rebootctl accept` failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AcceptError {
     #[error("there is nothing to accept: {}", .0.text)]
@@ -37,14 +38,15 @@ pub(super) enum AcceptError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
-        "accepted, but group {group} is still halted: {} (`rebootctl resume` lets it go on)",
+        "accepted, but group {group} is still halted: {} (run `rebootctl resume` to lift the halt)",
         chain(.error)
     )]
     StillHalted { group: String, error: StoreError },
 }
 
-/// Looks at what is missing now, and has the executor excuse what is named. Without a name, or when nothing
-/// else is missing, the cycle is to end by the event.
+/// Runs a health check, and tells the executor to stop counting the workloads named in `request` as
+/// failures. Also returns the event that ends the cycle, if the request names no workloads or no
+/// others are missing.
 pub async fn decide(
     bus: &Connection,
     snapshot: &Snapshot,
@@ -79,14 +81,15 @@ pub async fn decide(
     Ok((Some(wish), AcceptedDoc { accepted, ..AcceptedDoc::default() }))
 }
 
-/// Lifts this machine's own halts. Returns the groups that have no other halt, and so continue.
+/// Lifts the halts that this machine has set. Returns the groups that have no other halt and
+/// therefore resume.
 pub async fn resume(snapshot: &Snapshot) -> Result<Vec<String>, AcceptError> {
     let views = snapshot.store.view(&snapshot.groups).await?;
     let own =
         views.iter().filter(|(_, view)| view.slots.halts().any(|halt| halt.by == snapshot.name));
     let mut resumed = Vec::new();
     for (group, _) in own {
-        let reason = "this machine was taken as it is".to_owned();
+        let reason = "this machine's state was accepted".to_owned();
         let change = Change { op: AdminOp::Resume, by: snapshot.name.clone(), reason };
         let after = snapshot.store.admin(group, &change).await;
         let after =

@@ -1,4 +1,5 @@
-//! The alerts that a Prometheus server has firing (its HTTP API, `/api/v1/alerts`).
+//! Queries a Prometheus server (`/api/v1/alerts`) for firing alerts, which block a cycle from
+//! starting.
 
 use std::time::Duration;
 
@@ -13,14 +14,12 @@ use lockkeeper_core::{
 use lockkeeper_http::{self as http, Peer};
 use serde::Deserialize;
 
-/// The server must answer within this.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// More of an answer than this is not read.
 const LONGEST: usize = 4 * 1024 * 1024;
-/// So many alerts are named.
+/// At most this many alerts are listed by name; the rest are only counted.
 const NAMED: usize = 5;
-/// Letters of a name, and of what a server says of an error: what is shown, stored and published is short,
-/// whatever it sends.
+/// Length limits for alert labels and error messages. They keep the text that we display, store and
+/// publish short, whatever the server sends.
 const NAME: usize = 100;
 const ERROR: usize = 200;
 
@@ -52,23 +51,22 @@ struct Labels {
     instance: String,
 }
 
-/// Why a server's answer says nothing about alerts.
+/// Why a Prometheus response contains no usable list of alerts.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    /// It is not a document of the API.
-    #[error("the answer is not Prometheus's: {}", chain(.0))]
+    /// The response body is not a Prometheus API document.
+    #[error("not a valid Prometheus response: {}", chain(.0))]
     Malformed(serde_json::Error),
-    /// It reports an error, or has no data.
-    #[error("the answer is {status:?}: {error}")]
+    /// The response reports an error, or contains no data.
+    #[error("the server responded with status {status:?}: {error}")]
     Unsuccessful {
-        /// The server's status word.
         status: String,
-        /// The server's message.
         error: String,
     },
 }
 
-/// Does an alert fire that is not to be ignored? A server that does not answer is *unknown*.
+/// Checks whether any alert is firing that is not on the ignore list. Returns *unknown* if the
+/// server does not respond.
 pub async fn firing(alerts: &Alerts) -> Evidence {
     let judged = ask(alerts)
         .await
@@ -91,28 +89,27 @@ async fn ask(alerts: &Alerts) -> Result<Vec<u8>, String> {
     if status.is_success() || says_why(&body) {
         Ok(body)
     } else {
-        Err(format!("the answer is {status}"))
+        Err(format!("the server responded with {status}"))
     }
 }
 
-/// An error of the API says why in the form of an answer. One that says that all is well does not.
+/// Returns whether `body` is a Prometheus API error document, which explains the failure better
+/// than the HTTP status. A document with the status `success` does not count.
 fn says_why(body: &[u8]) -> bool {
     serde_json::from_slice::<Answer>(body).is_ok_and(|answer| answer.status != "success")
 }
 
-/// What an answer of the server comes to.
-///
-/// # Errors
-/// When it is none, or one that says that something is wrong.
+/// Parses a Prometheus response, and returns the firing alerts that do not match `ignore`.
 pub fn judge(text: &[u8], ignore: &[String]) -> Result<Evidence, AnswerError> {
     let answer: Answer = serde_json::from_slice(text).map_err(AnswerError::Malformed)?;
     let ("success", Some(data)) = (answer.status.as_str(), answer.data) else {
         return Err(AnswerError::Unsuccessful { status: answer.status, error: answer.error });
     };
     let counts = |alert: &&Alert| {
-        // `pending` has not fired yet; what is neither nor is taken for a reason.
+        // A `pending` alert has not fired yet. Alerts in an unknown state count as firing.
         !matches!(alert.state.as_str(), "pending" | "inactive")
-            // Our own alerts say that updates are stuck, and must not keep them stuck.
+            // lockkeeper's own alerts report stuck updates, so they must not block updates
+            // themselves.
 && !alert.labels.alertname.starts_with(ALERT_PREFIX)
 && !any_matches(ignore, &alert.labels.alertname)
     };
@@ -158,7 +155,7 @@ mod tests {
         assert_eq!(judged(dog, &["Watch*"]), Ok(Evidence::No));
         assert_eq!(judged(&format!("{dog},{disk}"), &["Watchdog"]), judged(disk, &[]));
         let many = [dog; 7].join(",");
-        let Ok(Evidence::Yes { reasons }) = judged(&many, &[]) else { panic!("not yes") };
+        let Ok(Evidence::Yes { reasons }) = judged(&many, &[]) else { panic!("expected firing alerts") };
         assert_eq!((reasons.len(), reasons[5].as_str()), (6, "2 more alerts"));
         assert_ne!(judged(r#"{"state":"odd"}"#, &[]), Ok(Evidence::No));
     }
@@ -196,7 +193,7 @@ mod tests {
             });
             let alerts =
                 Alerts { url: url.clone(), ignore: Vec::new(), token_file: None, ca_file: None };
-            let Evidence::Unknown { why } = firing(&alerts).await else { panic!("not unknown") };
+            let Evidence::Unknown { why } = firing(&alerts).await else { panic!("expected unknown evidence") };
             assert!(why.starts_with(&url) && why.len() < 300, "{} bytes", why.len());
             assert!(!why.contains('\x1b'), "{why}");
             serving.await.unwrap();

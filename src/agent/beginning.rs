@@ -1,4 +1,5 @@
-//! With which lock the agent begins, and when it may take another.
+//! Decides which lock the agent uses at startup, and when it may switch to a newly configured lock.
+//! The old lock stays in use while the node may still hold a slot or a queue ticket there.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,24 +18,27 @@ use tracing::warn;
 
 use super::{error::AgentError, paths::Paths};
 
-/// Tries to take a ticket back before a store that cannot be reached is left behind.
+/// How many attempts to leave the queue or release the slot must fail before the agent abandons an
+/// unreachable lock store for a newly configured one.
 pub(super) const LEAVE_TRIES: u32 = 3;
-/// How long etcd is given to forget this machine.
+/// Timeout for removing this machine's record from etcd.
 const GOODBYE: Duration = Duration::from_secs(30);
 
-/// No slot is held in this state, and no ticket that would not expire by itself.
+/// Returns whether the node holds no lock slot, and no queue ticket other than one that expires by
+/// itself.
 pub(super) fn without_lock(state: &State) -> bool {
     match (&state.phase, &state.task) {
         (Phase::Steady | Phase::Probing { .. }, _) => true,
-        // The store is gone or was never one: its ticket ends with its lease. Should a slot have
-        // been granted unseen, it stays taken there until an admin unlocks it: safe, and loud.
+        // The store is gone or never existed, and the ticket expires with its lease. If a slot was
+        // granted without our noticing, it stays taken until an admin unlocks it, which is safe and
+        // easy to notice.
         (Phase::Leaving, Task::Later { tries, .. }) => *tries >= LEAVE_TRIES,
         _ => false,
     }
 }
 
-/// The settings to begin with: the loaded ones, but with the lock that a slot or a ticket, which may
-/// be held from before, is of.
+/// Returns the settings to start with. These are `loaded`, except that the previous lock is kept if
+/// the node may still hold a slot or a queue ticket there.
 pub(super) fn in_force(
     paths: &Paths,
     state: &State,
@@ -48,7 +52,7 @@ pub(super) fn in_force(
         }
         Some(had) if had == wanted => Ok(loaded),
         had => match (state_file::write(&lock_path(paths), &wanted), had) {
-            // The other one waits until that can be written down.
+            // The disk is full: keep the previous lock until the switch can be saved.
             (Err(error), Some(had)) if error.is_full() => Ok(loaded.with_lock(had)),
             (written, had) => {
                 written?;
@@ -61,8 +65,9 @@ pub(super) fn in_force(
     }
 }
 
-/// A machine that from now on reboots without telling etcd takes its record along: load balancers would go on
-/// sending it requests while it is down. With strategy "off" it never goes down, so its record stays.
+/// Removes this machine's record from etcd if the new strategy reboots without notifying etcd.
+/// Otherwise load balancers would keep sending it requests while it is down. With strategy "off"
+/// the machine never goes down, so its record stays.
 pub(super) fn leave_fleet(paths: &Paths, old: &Settings, new: &Settings) {
     let reboots_unseen = matches!(new.strategy, Strategy::Reboot | Strategy::FleetLock);
     if old.strategy != Strategy::EtcdLock || !reboots_unseen {
@@ -73,12 +78,12 @@ pub(super) fn leave_fleet(paths: &Paths, old: &Settings, new: &Settings) {
     tokio::spawn(async move {
         let why = match timeout(GOODBYE, store.say_goodbye(&node)).await {
             Ok(Ok(())) => {
-                return warn!("this machine has left its fleet in etcd, and its load balancers");
+                return warn!("this machine was removed from its fleet in etcd, and so from its load balancers");
             }
             Ok(Err(error)) => chain(&error),
             Err(late) => late.to_string(),
         };
-        warn!("etcd still lists this machine as in service, until fleet.forget_after: {why}");
+        warn!("cannot remove this machine from etcd, which lists it as in service until fleet.forget_after has passed: {why}");
     });
 }
 

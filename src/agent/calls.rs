@@ -1,4 +1,4 @@
-//! Calls to the executor: their time limit, their answers and their errors.
+//! Helpers for D-Bus calls to the executor: timeouts, response parsing and errors.
 
 use std::{future::Future, time::Duration};
 
@@ -6,22 +6,22 @@ use lockkeeper_api::{Json, error::reply};
 use lockkeeper_core::error::chain;
 use serde::de::DeserializeOwned;
 
-/// Deadline of the quick verbs.
+/// Timeout for executor methods that normally return quickly.
 pub(super) const QUICK: Duration = Duration::from_secs(120);
 
-/// Why a call to the executor has failed. Print it with [`chain`].
+/// Why a call to the executor failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error(transparent)]
     Bus(#[from] zbus::Error),
-    /// Of an error reply, only its own text is shown.
+    /// A D-Bus error reply. Only its message is displayed, without the error name.
     #[error("{}", reply(.0).map_or_else(|| chain(.0), |(_, text)| text))]
     Reply(zbus::Error),
     #[error("the executor did not answer within {} s", .0.as_secs())]
     Timeout(Duration),
     #[error("{0}")]
     Argument(serde_json::Error),
-    #[error("the executor's answer is not understood: {0}")]
+    #[error("cannot parse the executor's response: {0}")]
     NotUnderstood(serde_json::Error),
 }
 

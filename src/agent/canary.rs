@@ -1,4 +1,6 @@
-//! The canary's and the follower's part in a check; what is allowed is decided in `core::packages::canary`.
+//! The I/O for canary rollouts during an update check: a canary publishes the package versions it
+//! has verified, and a follower reads them. `core::packages::canary` decides which versions are
+//! allowed.
 
 use std::{
     path::{Path, PathBuf},
@@ -41,15 +43,18 @@ pub(super) enum Health {
     Unhealthy,
 }
 
-/// What this node told its followers last. Clones share it.
+/// Publishes a canary's verified versions, and remembers the last publication to avoid repeating
+/// it. Clones share that state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Told(Arc<Mutex<Option<News>>>);
 
-/// For the followers of these groups; and how often the store had lost all by then.
+/// The groups that a canary record was published for, the record itself, and how often the lock
+/// store had lost its data by then.
 type News = (Vec<String>, Verified, u64);
 
 impl Told {
-    /// Publishes `verified` for the followers of `groups`, unless it is there already.
+    /// Publishes `verified` for the followers of `groups`, unless the same record was already
+    /// published.
     pub(super) async fn tell(
         &self,
         store: &SlotStore,
@@ -74,8 +79,8 @@ impl Told {
     }
 }
 
-/// Updates this canary's record under `state` with the installed packages, and returns it. `None` until the
-/// canary has been healthy once. A broken package is an error.
+/// Adds the installed packages to this canary's record in `state_dir`, and returns the record.
+/// Returns `None` until the canary has been healthy once. Fails if a package is broken.
 pub(super) async fn update_verified(
     state: &Path,
     name: &str,
@@ -90,7 +95,7 @@ pub(super) async fn update_verified(
     if before.is_none() && !healthy {
         return Ok(None);
     }
-    // Only the package manager's record is read.
+    // Only the package database is read, so the state directory is not needed.
     let layout = Layout::system(Path::new("/nonexistent"));
     let database = Database::of(&layout)?;
     let installed = database.installed(&layout).await?;
@@ -103,8 +108,9 @@ pub(super) async fn update_verified(
     Ok(Some(verified))
 }
 
-/// What the canary group allows now, and a verdict if it is silent; `None` when none is followed. What it has
-/// verified is remembered under `state`, with the time it was seen first.
+/// Returns the versions that the followed canary group currently allows, plus a verdict if no
+/// canary is reporting. Returns `None` if this node follows no group. The verified versions are
+/// saved in `state_dir`, each with the time it was first seen.
 pub(super) async fn ripe(
     store: &SlotStore,
     canary: &Canary,
@@ -128,10 +134,11 @@ pub(super) async fn ripe(
     Ok(Some((ripe, silent)))
 }
 
-/// A memory that cannot be read is none: then everything soaks again.
+/// Loads the soak times. An unreadable file counts as empty, so every version starts its soak
+/// period again.
 fn remembered(file: &Path, group: &str) -> Soaking {
     let known = state_file::read::<Soaking>(file, SCHEMA).unwrap_or_else(|error| {
-        warn!("every version soaks again: {}", chain(&error));
+        warn!("cannot read the soak times, so every version starts its soak period again: {}", chain(&error));
         None
     });
     known.filter(|known| known.group == group).unwrap_or_else(|| Soaking::new(group))

@@ -1,4 +1,5 @@
-//! The callers of `rebootctl run`: who they are, what they are told, and whether they are still there.
+//! Supports `rebootctl run`: identifies the D-Bus caller, reports the state of its turn, and
+//! notices when it disconnects.
 
 use std::time::Duration;
 
@@ -16,18 +17,19 @@ use zbus::{
 
 use super::{input::Input, snapshot::Snapshot};
 
-/// Between two looks for the caller, while there is one.
+/// How often to check that the `rebootctl run` process is still connected.
 const LOOK: Duration = Duration::from_secs(1);
-/// The most characters of a reason. It is stored in the lock.
+/// Length limit for `--reason`, which is stored in the lock.
 const LONGEST: usize = 200;
 
-/// The sender of a call. A restarted bus gives out the same names again, so its id is included.
+/// Identifies the sender of a D-Bus call. A restarted bus reuses unique names, so the bus id is
+/// included.
 pub(super) fn caller(bus: &Connection, sender: Option<&UniqueName<'_>>) -> fdo::Result<Caller> {
     let name = sender.ok_or_else(|| fdo::Error::Failed("the call has no sender".into()))?;
     Ok(Caller(format!("{}{name}", bus.server_guid())))
 }
 
-/// What the fleet is told about a command of `user`.
+/// Validates the `--reason` of a command, and appends the user's name for display to the fleet.
 pub(super) fn reason(given: &str, user: &str) -> fdo::Result<String> {
     if !(1..=LONGEST).contains(&given.chars().count()) || given.contains(char::is_control) {
         let rule = format!("give a --reason of one line, with 1 to {LONGEST} characters");
@@ -36,12 +38,14 @@ pub(super) fn reason(given: &str, user: &str) -> fdo::Result<String> {
     Ok(format!("{given}, by {user}"))
 }
 
-/// How far `caller`'s turn has come.
+/// Returns whether `caller` must wait, may run its command, or has finished, with a verdict that
+/// says why.
 pub(super) fn turn(snapshot: &Snapshot, caller: &Caller) -> TurnDoc {
     let (state, explanation) = (&snapshot.state, &snapshot.explanation);
     let full = explanation.also.iter().find(|also| also.word() == Some(Word::DiskFull));
     let (turn, why) = match (state.turn(caller), full, &state.hold_off) {
-        // After a crash, the agent would not know that the command is running.
+        // The state cannot be saved, so after a crash the agent would not know that the command is
+        // running.
         (Turn::Waiting | Turn::Go, Some(full), _) => (Turn::Waiting, full),
         (Turn::Over, _, Some(hold_off)) => (Turn::Over, &hold_off.why),
         (turn, ..) => (turn, &explanation.verdict),
@@ -49,7 +53,7 @@ pub(super) fn turn(snapshot: &Snapshot, caller: &Caller) -> TurnDoc {
     TurnDoc { turn, why: why.clone() }
 }
 
-/// Tells the driver when a caller has gone; ends with the agent.
+/// Notifies the driver when the `rebootctl run` process disconnects. Runs until the agent exits.
 pub(super) async fn watch(
     bus: Connection,
     mut snapshots: watch::Receiver<Snapshot>,

@@ -1,9 +1,9 @@
-//! Settings into the policy that the driver works with.
+//! Converts the configuration into the `Policy` that the state machine uses.
 
 use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
 use lockkeeper_core::cycle::policy::Policy;
 
-/// The part of the settings that decisions rest on.
+/// Extracts the settings that the state machine's decisions depend on.
 pub fn policy(settings: &Settings, node: &str, name: &str) -> Policy {
     Policy {
         act: settings.strategy != Strategy::Off,

@@ -1,7 +1,7 @@
-//! The agent's state on the disk, and what waits while the disk takes nothing.
+//! Saves the agent's state, and defers effects while the disk is full or read-only.
 //!
-//! The state is durable before an effect is begun. Where it cannot be written, the agent goes on with what it
-//! has in memory, and begins nothing.
+//! An effect must not start before the state is on disk. While the state cannot be written, the
+//! agent keeps running from memory but starts no effects.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -19,7 +19,7 @@ use lockkeeper_host::{
 };
 use tracing::{info, warn};
 
-/// Between two tries to write it.
+/// Delay between attempts to write the state to a full disk.
 pub(super) const RETRY: Duration = Duration::from_secs(5);
 
 /// Whether a step has changed the part of the state that must survive a restart.
@@ -29,7 +29,7 @@ pub(super) enum StateChange {
     Unchanged,
 }
 
-/// The state's file.
+/// Writes the state file, and holds back effects until the write has succeeded.
 #[derive(Debug)]
 pub(super) struct Disk {
     path: PathBuf,
@@ -42,12 +42,13 @@ impl Disk {
         Self { path, problem: None, waiting: Vec::new() }
     }
 
-    /// Why nothing is begun, if that is so.
+    /// Returns the `disk-full` verdict while the state cannot be written.
     pub fn problem(&self) -> Option<&Verdict> {
         self.problem.as_ref()
     }
 
-    /// Writes a state, if it has to be.
+    /// Writes `state` if it has changed, the last write failed, or the file is missing. A full disk
+    /// is not an error: it sets [`Self::problem`].
     pub fn keep(&mut self, state: &State, change: StateChange) -> Result<(), StateFileError> {
         if change == StateChange::Unchanged && self.problem.is_none() && self.path.exists() {
             return Ok(());
@@ -57,7 +58,7 @@ impl Disk {
                 if self.problem.take().is_some() {
                     info!("the agent's state can be written again");
                 }
-                // For what else is written there: the lock of a machine on its own, say.
+                // Reserve space for the other files in this directory, such as the local lock.
                 if let Some(folder) = self.path.parent() {
                     state_file::reserve(folder);
                 }
@@ -67,7 +68,7 @@ impl Disk {
                 if self.problem.is_none() {
                     let place = mount_point(&self.path);
                     let text = format!(
-                        "nothing is begun on this machine, since {}: make room (df -h {})",
+                        "no new work is started on this machine: {}; free some disk space (df -h {})",
                         chain(&error),
                         place.display()
                     );
@@ -81,7 +82,8 @@ impl Disk {
         }
     }
 
-    /// What may be begun, now that these have been ordered. What waited and is not awaited any more is not.
+    /// Returns the effects that may start now, or none while the state is unsaved. Deferred effects
+    /// come before the new ones, and are dropped if the state no longer waits for them.
     pub fn ready(
         &mut self,
         state: &State,
@@ -119,11 +121,11 @@ mod tests {
         state.task = Task::Running { id: EffectId(2), tries: 0, since: None };
         let dir = tempfile::tempdir().unwrap();
         let mut disk = Disk::new(dir.path().join("state.json"));
-        // Each write to it says that there is no space left.
+        // Every write to /dev/full fails with ENOSPC.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("state.json.spare")).unwrap();
         disk.keep(&state, StateChange::Changed).unwrap();
         let why = disk.problem().unwrap().text.clone();
-        assert!(why.contains("No space left") && why.contains("make room"), "{why}");
+        assert!(why.contains("No space left") && why.contains("free some disk space"), "{why}");
         let old = vec![(EffectId(1), Effect::Record)];
         assert_eq!(disk.ready(&state, old), []);
         assert_eq!(disk.ready(&state, vec![(EffectId(2), Effect::Release)]), []);

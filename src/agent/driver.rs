@@ -1,4 +1,5 @@
-//! The driver: one event at a time, durable before it acts.
+//! The driver is the agent's main loop. It passes one event at a time to the state machine, saves
+//! and publishes the new state, and only then starts the effects.
 
 use std::{
     path::{Path, PathBuf},
@@ -34,6 +35,7 @@ use lockkeeper_core::{
         semaphore::{SlotsView, Views},
     },
     reboot::{reboot_kind, stale::Report},
+    text::{self, Precision},
     time::{Mono, Now},
 };
 use lockkeeper_host::{boot::boot_id, node, state_file};
@@ -58,24 +60,27 @@ use super::{
     snapshot::Snapshot,
 };
 
-/// Between two looks at a fleet's lock store while nothing is queued.
+/// How often the fleet's lock store is polled in the background.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Between two looks at the machine's time zone and host name, which nobody tells of.
+/// How often the time zone and host name are polled, because the agent is not notified when they
+/// change.
 const ZONE_LOOKS: Duration = Duration::from_secs(5);
 
-/// A slot that is not needed is given back within this, or later.
+/// Timeout for releasing a stale lock slot. A failed release is retried later.
 const GIVE_BACK: Duration = Duration::from_secs(10);
 
-/// The agent.
+/// The running agent: its settings, its state, and the handles of its background tasks.
 #[derive(Debug)]
 pub struct Agent {
     paths: Paths,
     bus: zbus::Connection,
     settings: Settings,
-    /// Settings that choose another lock, kept until this node has no slot and no ticket.
+    /// Settings that select a different lock. They wait here until this node holds no slot and no
+    /// queue ticket.
     pending: Option<Settings>,
-    /// The files behind `pending`, or else behind `settings`.
+    /// The configuration files that `pending_settings` were loaded from, or `settings` if none are
+    /// pending.
     sources: Sources,
     config_problem: Option<String>,
     policy: Policy,
@@ -101,13 +106,14 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Reads configuration and state, and takes the agent's name on the bus.
+    /// Loads the configuration and the saved state, and acquires the agent's D-Bus name.
     pub async fn start(paths: Paths) -> Result<Self, AgentError> {
         let (Loaded { settings: loaded, sources, .. }, config_problem) =
             last_good::load(&paths).map_err(AgentError::Config)?;
         let (node, name) = (node::id()?, node::name()?);
         let bus = zbus::Connection::system().await?;
-        // sd_booted(3): nobody else soft-reboots.
+        // Only systemd soft-reboots, so without it (see sd_booted(3)) the soft-reboot count is
+        // zero.
         let boot = match sd_notify::booted() {
             Ok(false) => reboot_kind::boot(&boot_id().map_err(BootError::from)?, 0),
             Ok(true) | Err(_) => Systemd::new(bus.clone()).this_boot().await?,
@@ -172,8 +178,8 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Runs until it is told to stop. Effects under way are left alone: what they do is found again
-    /// by [`resume`].
+    /// Runs the main loop until SIGTERM or SIGINT. Running effects are not cancelled: [`resume`]
+    /// picks them up at the next start.
     pub async fn run(mut self) -> Result<(), AgentError> {
         use tokio::signal::unix::{SignalKind, signal};
         let mut reload = signal(SignalKind::hangup()).map_err(AgentError::Signals)?;
@@ -228,7 +234,8 @@ impl Agent {
                         self.publish(&self.state.clone(), now());
                     }
                     Some(Input::Look(seen, reply)) => {
-                        // One that waits for its moment says so itself.
+                        // Pending settings have already set their own message, which must not be
+                        // overwritten.
                         if self.pending.is_none() {
                             self.config_problem = last_good::unread(&root, &self.settings);
                         }
@@ -256,7 +263,7 @@ impl Agent {
         }
     }
 
-    /// One step. Answers with why the event was ignored, if it was.
+    /// Runs one step of the state machine. If the event was ignored, returns the reason.
     fn take(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let now = now();
         if let Event::Store(Ok(views)) = &event {
@@ -274,8 +281,9 @@ impl Agent {
         Ok(ignored)
     }
 
-    /// A step for what a person asks. While another lock is pending the policy is that of strategy "off", which
-    /// would be the wrong reason to give.
+    /// Handles an administrator's request, and returns the reason if it is refused. While a lock
+    /// switch is pending, the policy is that of strategy "off", so the state machine would give a
+    /// misleading reason.
     fn ask(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let begins = matches!(
             event,
@@ -283,7 +291,7 @@ impl Agent {
         );
         if begins && self.pending.is_some() {
             return Ok(Some(
-                "another lock is configured and not in force yet: ask again when it is".to_owned(),
+                "another lock is configured but not in effect yet: try again when it is".to_owned(),
             ));
         }
         let stalled = self.stalled_script.clone().filter(|_| event == Event::Ask(Ask::Cancel));
@@ -291,11 +299,12 @@ impl Agent {
         Ok(self.take(event)?.map(|refusal| refusal + &way_out))
     }
 
-    /// Makes a step's state durable, then visible, and only then begins its effects.
+    /// Saves the new state of a step, publishes it, and only then starts the step's effects.
     fn settle(&mut self, step: Step, now: Now) -> Result<(), AgentError> {
         let old = std::mem::replace(&mut self.state, step.state);
         if joins_queue(&old, &self.state) {
-            // The slot is requested under the id that the agent started with, whatever the file says by now.
+            // The slot is requested under the node id that the agent started with, even if
+            // /etc/machine-id has changed since.
             let fingerprint =
                 Fingerprint { node: self.policy.node.clone(), ..node::fingerprint()? };
             renew_nonce(&mut self.state, node::nonce()?, fingerprint);
@@ -344,7 +353,8 @@ impl Agent {
         self.snapshots.send_replace(snapshot);
     }
 
-    /// Takes a changed host name, but not during a cycle: a machine knows its own halt by its name.
+    /// Adopts a changed host name, except during a cycle, because a machine recognises its own halt
+    /// by its name.
     fn follow_host_name(&mut self) {
         if let Ok(name) = node::name()
             && name != self.policy.name
@@ -357,11 +367,11 @@ impl Agent {
         }
     }
 
-    /// Looks at a fleet's store now and then, so that trouble is known before the slot is needed.
+    /// Polls the fleet's lock store periodically, so that problems show up before a slot is needed.
     fn look_at_store(&mut self) {
         let at = now().mono;
         let due = self.last_look.is_none_or(|last| at.since(last) >= LOOK_EVERY);
-        // Elsewhere only who has failed waits for something: that his group may go on.
+        // Without etcd, poll only after a failure, to notice when the group is resumed.
         let waits = matches!(self.state.phase, Phase::Failed { .. });
         if (self.settings.strategy == Strategy::EtcdLock || waits) && due {
             self.last_look = Some(at);
@@ -374,11 +384,11 @@ impl Agent {
         }
     }
 
-    /// Marks holders that need longer than they expected to, for everyone to see.
+    /// Marks slot holders as overdue in the lock store once they exceed their expected duration.
     fn mark_overdue(&mut self, views: &Views, now: Mono) {
         for (group, holder) in self.overdue.look(views, now) {
             let (name, secs) = (&holder.name, holder.expected_secs);
-            warn!("{name} holds its slot of group {group} for more than the {secs} s it expected");
+            warn!("{name} has held its slot in group {group} for longer than the expected {secs} s");
             let change = Change {
                 op: AdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
                 by: self.policy.name.clone(),
@@ -388,17 +398,18 @@ impl Agent {
         }
     }
 
-    /// Ends halts that have lasted for their time, should the store not have done so.
+    /// Lifts timed halts that have expired, in case the lock store has not done so.
     fn end_halts(&mut self, views: &Views, now: Mono) {
         for (group, halt) in self.halts.look(views, now) {
-            info!("the halt of group {group} has lasted for its time: {}", halt.reason);
+            info!("the halt of group {group} has expired: {}", halt.reason);
             let by = self.policy.name.clone();
-            let reason = "the halt has lasted for its time".to_owned();
+            let reason = "the halt has expired".to_owned();
             self.change(group, Change { op: AdminOp::EndHalt(halt), by, reason });
         }
     }
 
-    /// Has a change made that others would make, too; nobody waits for it.
+    /// Applies a change to the lock in the background. A failure is only logged, because other
+    /// nodes make the same change.
     fn change(&self, group: String, change: Change) {
         let store = Arc::clone(&self.store);
         tokio::spawn(async move {
@@ -408,7 +419,8 @@ impl Agent {
         });
     }
 
-    /// Moves windows and freezes to the new time zone. Edits that nobody has reloaded stay out.
+    /// Recomputes maintenance windows and freezes for a new time zone. Uses the files as last
+    /// loaded, so edits that have not been reloaded do not take effect.
     fn follow_time_zone(&mut self) -> Result<(), AgentError> {
         match self.sources.evaluate(&self.paths.config_root) {
             Ok(loaded) => self.apply_settings(loaded.settings),
@@ -416,7 +428,7 @@ impl Agent {
         }
     }
 
-    /// Takes a changed configuration, or keeps the old one and says why.
+    /// Reloads the configuration. If it is invalid, keeps the old one and reports the errors.
     fn reload(&mut self) -> Result<(), AgentError> {
         match config::load(&self.paths.config_root) {
             Ok(loaded) => {
@@ -429,7 +441,7 @@ impl Agent {
         }
     }
 
-    /// Puts `settings` in force, or makes them pending if they choose another lock.
+    /// Applies `settings`, or makes them pending if they select a different lock.
     fn apply_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
         if settings.lock_choice() == self.settings.lock_choice() {
             self.pending = None;
@@ -438,18 +450,22 @@ impl Agent {
         let waits = !self.may_adopt(&settings);
         self.pending = Some(settings);
         if waits {
-            // A waiter leaves the queue; a cycle under way ends with the lock it began with.
+            // A queued node leaves the queue. A running cycle finishes with the lock that it
+            // started with.
             self.policy.act = false;
-            let why = "another lock is configured: in force once this node has no slot";
+            let why = "another lock is configured, and takes effect once this node holds no slot";
             info!("{why}");
             self.config_problem = Some(why.to_owned());
         }
         self.take(Event::PolicyChanged).map(drop)
     }
 
-    /// Whether these settings, which differ in the lock or in how it is reached, may come into force.
-    /// A holder takes another way to its lock at once: the old way may be what keeps it from giving
-    /// the slot back. A waiter leaves the queue first, since its wait goes on by the old way.
+    /// Returns whether `settings`, which select a different lock or different connection settings
+    /// for it, may take effect now.
+    ///
+    /// A slot holder switches connection settings at once, because the old ones may be why it
+    /// cannot release the slot. A queued node leaves the queue first, because its wait still uses
+    /// the old connection.
     fn may_adopt(&self, settings: &Settings) -> bool {
         let same = || settings.lock_choice().is_same_lock(&self.settings.lock_choice());
         beginning::without_lock(&self.state)
@@ -457,21 +473,23 @@ impl Agent {
             || self.is_lock_gone()
     }
 
-    /// This node is back in service, and only its slot is to be given back, to a lock that is not there any
-    /// more. Where another one is configured, nothing is gained by waiting for it.
+    /// Returns whether the node is back in service but keeps failing to release its slot, because
+    /// the lock store is gone. If a different lock is configured, there is no point in waiting for
+    /// the old one.
     fn is_lock_gone(&self) -> bool {
         let in_vain = matches!(
             (&self.state.phase, &self.state.task),
             (Phase::Releasing { .. }, Task::Later { tries, .. }) if *tries >= beginning::LEAVE_TRIES
         );
-        // etcd may be there and wait for a member of its own.
+        // With a reachable etcd, the release may just be waiting for a member to become healthy.
         in_vain
             && (self.settings.strategy != Strategy::EtcdLock || self.state.store.error.is_some())
     }
 
-    /// Gives back a slot that the lock says this node has though it needs none: the lock has gone back to an
-    /// older copy of itself. Awaited here, so that none is asked for meanwhile; a write that comes too late
-    /// finds the lock changed, and does nothing.
+    /// Releases a slot that the lock attributes to this idle node, which happens when the lock
+    /// store reverts to an older copy. The main loop awaits the release, so that no new slot is
+    /// requested meanwhile. A write that arrives after the timeout finds the lock changed, and has
+    /// no effect.
     async fn release_stale_slot(&mut self) {
         let (Phase::Steady, Some(identity), Some(views)) =
             (&self.state.phase, &self.state.identity, &self.state.store.view)
@@ -484,21 +502,26 @@ impl Agent {
         let held = views.iter().filter(|(_, view)| own_nonce(view) == Some(nonce));
         let groups: Vec<String> = held.map(|(group, _)| group.clone()).collect();
         warn!(
-            "the lock says that this node has a slot of {}, which it needs no more: it is given back",
+            "the lock lists this node as holding a slot in {}, which it no longer needs: releasing the slot",
             groups.join(", ")
         );
         let release = Box::pin(self.store.release(&groups, node, nonce, self.settings.lock.settle));
         match tokio::time::timeout(GIVE_BACK, release).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!("it is not given back yet: {}", chain(&error)),
-            Err(_late) => warn!("it is not given back yet: no answer within {GIVE_BACK:?}"),
+            Ok(Err(error)) => warn!("cannot release the stale slot yet: {}", chain(&error)),
+            Err(_elapsed) => {
+                warn!(
+                    "cannot release the stale slot yet: no response within {}",
+                    text::duration(GIVE_BACK, Precision::Seconds)
+                );
+            }
         }
-        // What was seen is old by now.
+        // The cached view of the lock store is now out of date.
         self.state.store = lockkeeper_core::cycle::state::StoreSeen::default();
         self.last_look = Some(now().mono);
     }
 
-    /// Changes the lock as soon as that is safe.
+    /// Applies the pending settings as soon as it is safe to switch locks.
     fn adopt_pending(&mut self) -> Result<(), AgentError> {
         match self.pending.take() {
             Some(settings) if self.may_adopt(&settings) => {
@@ -506,9 +529,9 @@ impl Agent {
                     && !settings.lock_choice().is_same_lock(&self.settings.lock_choice())
                 {
                     warn!(
-                        "the lock that this node had a slot of cannot be reached, and another is configured: \
-                         going on with that one. Should the old one come back, the slot is still taken \
-                         there: rebootctl unlock {}",
+                        "the lock in which this node held a slot is unreachable: switching to the newly \
+                            configured lock. If the old lock comes back, the slot will still be taken there; \
+                            release it with: rebootctl unlock {}",
                         self.policy.node
                     );
                 }
@@ -542,16 +565,16 @@ impl Agent {
     }
 
     fn refuse_reload(&mut self, why: String) -> Result<(), AgentError> {
-        error!("the configuration is not reloaded, the old one stays in force: {why}");
+        error!("the configuration was not reloaded, and the old one stays in force: {why}");
         self.config_problem = Some(why);
         self.take(Event::PolicyChanged).map(drop)
     }
 }
 
-/// Tells systemd, where there is one to tell.
+/// Sends a state notification to systemd, if the agent runs under it.
 fn notify(what: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[what]) {
-        debug!("systemd was not told: {error}");
+        debug!("cannot notify systemd: {error}");
     }
 }
 
@@ -559,7 +582,7 @@ fn state_path(paths: &Paths) -> PathBuf {
     Path::join(&paths.state_dir, FILE)
 }
 
-/// The part of the state that must survive.
+/// Returns the part of the state that must survive a restart.
 fn durable(state: &State) -> State {
     State { store: lockkeeper_core::cycle::state::StoreSeen::default(), ..state.clone() }
 }

@@ -1,4 +1,4 @@
-//! Why the agent cannot start or go on.
+//! The agent's fatal errors, which prevent it from starting or make it exit.
 
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::invariants::Broken;
@@ -8,29 +8,23 @@ use lockkeeper_systemd::this_boot::BootError;
 /// Why the agent could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The configuration has errors.
     #[error("the configuration has errors")]
     Config(#[source] config::ConfigErrors),
-    /// The state file cannot be read or written.
-    #[error("the agent's state cannot be kept")]
+    #[error("the agent's state cannot be read or written")]
     State(#[from] StateFileError),
-    /// Who this node is cannot be determined.
     #[error("this node's identity cannot be read")]
     Node(#[from] NodeError),
-    /// The boot id cannot be read.
     #[error("the boot id cannot be read")]
     Boot(#[from] BootError),
-    /// The system bus cannot be used.
     #[error("the system bus cannot be used")]
     Bus(#[from] zbus::Error),
-    /// The system bus went away; systemd starts the agent again.
+    /// The connection to the system bus was lost. systemd restarts the agent.
     #[error("the connection to the system bus was closed")]
     BusClosed,
-    /// Signals cannot be received.
     #[error("signals cannot be received")]
     Signals(#[source] std::io::Error),
-    /// A step would break a promise. Acting on it could take machines down; restarting resumes from
-    /// the state before it.
-    #[error("a step would break a promise, and is not taken")]
+    /// A step of the state machine would violate an invariant. Acting on it could take machines
+    /// down, so the agent exits and restarts from the previous state.
+    #[error("refusing a step that would violate an invariant")]
     Promise(#[from] Broken),
 }

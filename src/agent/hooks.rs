@@ -1,4 +1,4 @@
-//! The hooks of the cycle, as the agent has them run.
+//! Asks the executor to run the administrator's hooks at the points of an update cycle.
 
 use lockkeeper_api::{
     Json,
@@ -12,7 +12,7 @@ use lockkeeper_core::cycle::{
 
 use super::calls::{CallError, parse};
 
-/// The cycle, as hooks are told of it.
+/// Builds the description of the current cycle that is passed to hooks.
 pub(super) fn cycle(state: &State) -> Cycle {
     let failure = match &state.phase {
         Phase::Failed { cause, reason, .. } | Phase::Undoing { cause, reason, .. } => {
@@ -27,8 +27,8 @@ pub(super) fn cycle(state: &State) -> Cycle {
     Cycle { phase: state.phase.word().to_owned(), plan, rollback, reason, reboots, cause, failing }
 }
 
-/// Has the hooks of a point run, to their end: each has its own limit. Answers with why one of them
-/// says no.
+/// Runs the hooks for `point` and waits for them. The call has no timeout, because each hook has
+/// its own. If a hook refuses, returns its reason.
 pub(super) async fn run(
     executor: &ExecutorProxy<'_>,
     point: Point,
@@ -37,7 +37,8 @@ pub(super) async fn run(
     let cycle = Json::new(cycle).map_err(CallError::Argument)?;
     let report = match executor.run_hooks(point.word(), cycle).await {
         Ok(report) => parse(&report)?,
-        // An executor from before an upgrade may not know how, and still be there: it owes none.
+        // An executor from before an upgrade may still be running and lack this method. In that
+        // case no post-boot hooks are due.
         Err(error) if point == Point::PostBoot && is_unknown_method(&error) => HooksReport::Done,
         Err(error) => return Err(CallError::Reply(error)),
     };

@@ -1,4 +1,5 @@
-//! Loads the agent's state, and discards the template's part of it on a clone.
+//! Loads the agent's state at startup. On a cloned machine, discards the state that was copied from
+//! the template machine.
 
 use std::{path::Path, time::Duration};
 
@@ -18,7 +19,7 @@ use tracing::warn;
 
 use super::{error::AgentError, reporter};
 
-/// The state as it is stored in `dir`, if it is, and the state to resume from.
+/// Returns the state stored in `dir`, if any, and the state to resume from.
 pub(super) async fn load_state(
     dir: &Path,
     settings: &Settings,
@@ -38,7 +39,8 @@ pub(super) async fn load_state(
         && origin(template, &startup.fingerprint, boot) == Some(Origin::AnotherMachine)
     {
         warn!("the agent's state was copied from another machine: starting as a new installation");
-        // Before the new state is written, so that a power cut makes the agent repeat it.
+        // Remove the template's files before writing the new state, so that the removal is repeated
+        // after a power cut.
         discard_template_files(dir, settings, template).await?;
     }
     Ok((stored.clone(), adopt(stored, &startup)))
@@ -52,7 +54,8 @@ async fn discard_template_files(
     for file in [reporter::TIMELINE_FILE, fleetlock::KEPT_FILE] {
         state_file::remove(&dir.join(file))?;
     }
-    // A local lock was copied with the disk. The template will release its slot in its own copy only.
+    // A local lock was copied with the disk. The template machine releases its slot only in its own
+    // copy, so release it here too.
     if let (store @ SlotStore::Local(_), Some(identity)) =
         (configured::store(settings, dir), &template.identity)
     {

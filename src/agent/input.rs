@@ -1,4 +1,5 @@
-//! What reaches the driver, and the time at which it does.
+//! The messages that background tasks and D-Bus calls send to the driver, and the clock that
+//! timestamps them.
 
 use lockkeeper_core::{
     channel::followed,
@@ -11,32 +12,33 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use tokio::sync::oneshot;
 
-/// What reaches the driver.
+/// A message to the driver's main loop.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// A fact.
+    /// An event for the state machine.
     Event(Event),
-    /// The store was looked at for somebody, who is told when the driver knows.
+    /// The lock store's content, read for a D-Bus caller. The driver replies once it has processed
+    /// it.
     Look(Result<Views, String>, oneshot::Sender<()>),
-    /// What uses files that were replaced, for people to see.
+    /// The processes that still use replaced files. For display only.
     Stale(Report),
-    /// What has come of pulling images.
+    /// The result of pulling container images.
     Images(pull::Report),
-    /// What the release channel has for this node.
+    /// The release that the channel offers to this node, or why it offers none.
     Release(followed::Report),
-    /// What a check has to say that changes nothing.
+    /// Informational verdicts from an update check, which affect no decision.
     Notes(Vec<Verdict>),
-    /// The host names of the machines that use this node id, if there are several machines.
+    /// The host names of all machines that use this node id, if there is more than one.
     Duplicates(Vec<String>),
-    /// How far an effect has come; `None` when it has ended.
+    /// The progress of the running effect, or `None` when the effect has ended.
     Progress(Option<Progress>),
-    /// A maintainer script seems to hang; `None` when that is over.
+    /// A warning that a maintainer script seems to hang, or `None` to clear the warning.
     StalledScript(Option<Verdict>),
-    /// An admin's wish, as an event; the answer says whether it is taken.
+    /// An administrator's request. The reply says whether it was accepted.
     Ask(Event, oneshot::Sender<Result<(), String>>),
 }
 
-/// Both clocks, read.
+/// Reads the wall clock and the monotonic clock.
 pub(super) fn now() -> Now {
     let since_boot = clock::since_boot();
     let mono = Mono(u64::try_from(since_boot.as_millis()).unwrap_or(u64::MAX));

@@ -1,5 +1,5 @@
-//! The last good configuration: an agent that is started with a bad one goes on with that, as one that reloads
-//! does.
+//! Keeps a copy of the last valid configuration. An agent that starts with an invalid configuration
+//! falls back to the copy, just as it keeps its old settings after a failed reload.
 
 use std::{
     fs,
@@ -20,14 +20,15 @@ const SCHEMA: u32 = 1;
 /// Version 0.1 kept a copy of each file below this directory.
 const LEGACY_DIRECTORY: &str = "last-good";
 
-/// All files in one document, so that one rename replaces them.
+/// All configuration files in one JSON document, so that a single rename replaces them atomically.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Document {
     schema: u32,
     files: Sources,
 }
 
-/// The configuration to start with, and why it is not that of the files.
+/// Loads the configuration. If it is invalid, returns the last good one together with an error
+/// message.
 pub(super) fn load(paths: &Paths) -> Result<(Loaded, Option<String>), ConfigErrors> {
     match config::load(&paths.config_root) {
         Ok(loaded) => {
@@ -43,16 +44,16 @@ pub(super) fn load(paths: &Paths) -> Result<(Loaded, Option<String>), ConfigErro
     }
 }
 
-/// Remembers a good configuration.
+/// Saves a valid configuration as the fallback for later starts.
 pub(super) fn keep(paths: &Paths, loaded: &Loaded) {
     let file = paths.state_dir.join(FILE);
     let document = Document { schema: SCHEMA, files: loaded.sources.clone() };
     let is_stored = state_file::read::<Document>(&file, SCHEMA)
         .is_ok_and(|old| old.as_ref() == Some(&document));
     if !is_stored && let Err(error) = state_file::write(&file, &document) {
-        return warn!("the good configuration cannot be remembered: {}", chain(&error));
+        return warn!("cannot save a copy of the last good configuration: {}", chain(&error));
     }
-    // Usually absent, and ignored now that the document exists.
+    // The legacy directory is usually absent, and is ignored once the JSON file exists.
     let _ = fs::remove_dir_all(paths.state_dir.join(LEGACY_DIRECTORY));
 }
 
@@ -66,12 +67,13 @@ fn recall(paths: &Paths) -> Option<Loaded> {
     sources.evaluate(&paths.config_root).ok()
 }
 
-/// Why what the files say now is not in force.
+/// Returns a message if the configuration files on disk are invalid, or differ from the active
+/// settings.
 pub(super) fn unread(root: &Path, in_force: &Settings) -> Option<String> {
     match config::load(root) {
         Ok(loaded) if loaded.settings == *in_force => None,
         Ok(_) => {
-            Some("its files were changed: `systemctl reload lockkeeperd` has them read".into())
+            Some("its files were changed: run `systemctl reload lockkeeperd` to apply them".into())
         }
         Err(errors) => Some(mistakes(&errors)),
     }
@@ -81,7 +83,7 @@ fn mistakes(errors: &ConfigErrors) -> String {
     format!("{}; the last good configuration stays in force", chain(errors))
 }
 
-/// Changes with the machine's time zone.
+/// Returns the link target and inode of /etc/localtime, which change whenever the time zone does.
 pub(super) fn zone_mark(root: &Path) -> Option<(PathBuf, u64)> {
     let link = root.join("etc/localtime");
     let inode = fs::symlink_metadata(&link).ok()?.ino();
@@ -115,7 +117,8 @@ mod tests {
         fs::write(file, text).unwrap();
     }
 
-    /// The strategy and the number of windows that an agent starts with once the files have an error.
+    /// Makes the configuration invalid, and returns the strategy and number of windows that the
+    /// agent then starts with.
     fn after_a_mistake(paths: &Paths) -> (Strategy, usize) {
         write(&paths.config_root, MAIN, BAD);
         let (Loaded { settings, .. }, why) = load(paths).unwrap();
@@ -128,7 +131,7 @@ mod tests {
     fn a_bad_configuration_leaves_the_last_good_one_in_force() {
         let (_dir, paths) = machine();
         write(&paths.config_root, MAIN, BAD);
-        assert!(load(&paths).is_err(), "there was none");
+        assert!(load(&paths).is_err(), "there is no last good configuration yet");
         write(&paths.config_root, MAIN, REBOOT);
         assert_eq!(load(&paths).unwrap().1, None);
         assert_eq!(after_a_mistake(&paths), (Strategy::Reboot, 0));
@@ -138,7 +141,8 @@ mod tests {
     fn a_strategy_is_never_remembered_without_its_window() {
         let (_dir, paths) = machine();
         write(&paths.config_root, MAIN, REBOOT);
-        // A copy made file by file stops here: the name leaves no room for a temporary one.
+        // A file-by-file copy would fail on this file: its name is too long to add a temporary
+        // suffix.
         let longest_name = format!("etc/lockkeeper/conf.d/{}.toml", "w".repeat(250));
         write(&paths.config_root, &longest_name, WINDOW);
         load(&paths).unwrap();

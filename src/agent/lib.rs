@@ -1,5 +1,5 @@
-//! The agent: one driver that takes one event at a time, and the tasks that bring events and carry
-//! out effects.
+//! The agent, `lockkeeperd`. Its driver feeds events into the state machine one at a time.
+//! Background tasks produce the events and carry out the resulting effects.
 //!
 //! ```text
 //! sources ─► Event ─► driver: step, write state, publish ─► effects ─► Event …

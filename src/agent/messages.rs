@@ -1,4 +1,5 @@
-//! Runs the sender of messages beside the driver, with the settings that are in force.
+//! Runs the notification sender in a background task, and restarts it when the notification
+//! settings or the lock store change.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -9,14 +10,14 @@ use tokio::sync::watch;
 
 use super::snapshot::Snapshot;
 
-/// The outbox, in the state directory.
+/// File name of the notification outbox in the state directory.
 pub(super) const FILE: &str = "outbox.json";
 
 pub(super) fn courier(snapshot: &Snapshot) -> Courier {
     Courier { notify: snapshot.notify.clone(), mail_socket: "/run/lockkeeper-mail.socket" }
 }
 
-/// Ends with the agent.
+/// Sends notifications until the agent exits.
 pub(super) async fn send(file: PathBuf, mut snapshots: watch::Receiver<Snapshot>) {
     let newest = snapshots.clone();
     let own = || {

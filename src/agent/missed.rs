@@ -1,4 +1,5 @@
-//! Looks who is not heard any more, in turn with all other agents, and does what follows of it.
+//! Scans the fleet for machines that have stopped reporting, and releases their lock slots or
+//! forgets them as configured. All agents take turns at this scan.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use zbus::Connection;
 
 use super::snapshot::Snapshot;
 
-/// Looks again and again, until the agent ends.
+/// Scans periodically for machines without a heartbeat, until the agent exits.
 pub(super) async fn watch(bus: Connection, mut snapshots: watch::Receiver<Snapshot>) {
     loop {
         let rules = snapshots.borrow().fleet;
@@ -35,7 +36,7 @@ pub(super) async fn watch(bus: Connection, mut snapshots: watch::Receiver<Snapsh
         let records = OnceCell::new();
         let look = Look { bus: &bus, store: &store, records, rules, by: &name };
         if let Err(error) = look.all().await {
-            debug!("who is missing is not known: {}", chain(&error));
+            debug!("cannot scan for missing machines: {}", chain(&error));
         }
     }
 }
@@ -43,10 +44,10 @@ pub(super) async fn watch(bus: Connection, mut snapshots: watch::Receiver<Snapsh
 struct Look<'a> {
     bus: &'a Connection,
     store: &'a SlotStore,
-    /// Those of the whole fleet, read once if at all.
+    /// The records of all nodes in the fleet, loaded on first use.
     records: OnceCell<BTreeMap<String, NodeRecord>>,
     rules: Rules,
-    /// Who looks.
+    /// This machine's host name, recorded as the author of changes to the lock.
     by: &'a str,
 }
 
@@ -65,11 +66,11 @@ impl Look<'_> {
                 Fate::Keep => {}
                 Fate::Forget => {
                     if self.store.forget(node, silence).await? {
-                        info!("{node} was not heard for {} s: it is forgotten", silence.secs);
+                        info!("{node} has not reported for {} s: removed it from the fleet", silence.secs);
                     }
                 }
                 Fate::Free => {
-                    let why = format!("not heard for {} s (fleet.free_slots_after)", silence.secs);
+                    let why = format!("has not reported for {} s (fleet.free_slots_after)", silence.secs);
                     self.free(node, silence, &groups, &why).await?;
                 }
                 Fate::Ask => {
@@ -92,12 +93,13 @@ impl Look<'_> {
     ) -> Result<bool, StoreError> {
         let freed = self.store.free(groups, node, silence, (self.by, why)).await?;
         if freed {
-            warn!("the slot that {node} had of {} is free: {why}", groups.join(", "));
+            warn!("released the slot of {node} in {}: {why}", groups.join(", "));
         }
         Ok(freed)
     }
 
-    /// Why somebody knows that this machine never comes back; `None` while nobody does.
+    /// Asks the executor's `gone.d` programs whether a machine is permanently gone. Returns their
+    /// explanation if it is, and `None` if that is not known.
     async fn is_gone(&self, node: &str, held: &[&Holder]) -> Result<Option<String>, StoreError> {
         let records = self.records.get_or_try_init(|| self.store.nodes()).await?;
         let Some(NodeRecord { instance: Some(instance), .. }) = records.get(node) else {
@@ -111,13 +113,13 @@ impl Look<'_> {
         let said = said.await.map_err(|error| chain(&error));
         let known = said.and_then(|said| said.parse().map_err(|error| error.to_string()));
         Ok(known.unwrap_or_else(|why| {
-            warn!("whether {name} ({node}) is gone for good is not known: {why}");
+            warn!("cannot determine whether {name} ({node}) is permanently gone: {why}");
             None
         }))
     }
 }
 
-/// The slots of a machine, with their groups.
+/// Returns the lock slots that `node` holds, each with the name of its group.
 fn held<'a>(views: &'a Views, node: &str) -> Vec<(&'a String, &'a Holder)> {
     let held = views.iter().map(|(group, view)| Some((group, view.slots.holder(node)?)));
     held.flatten().collect()

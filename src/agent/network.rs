@@ -1,5 +1,5 @@
-//! The network connection: whether it is metered, as `NetworkManager` says. Where that is not there,
-//! nobody knows.
+//! Asks `NetworkManager` whether the network connection is metered, so that downloads can be
+//! postponed. Without `NetworkManager` this cannot be detected.
 
 use std::time::Duration;
 
@@ -7,10 +7,9 @@ use tokio::time::timeout;
 use zbus::{Connection, fdo, names::BusName, proxy::CacheProperties};
 
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
-/// How long it may take to answer.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// `org.freedesktop.NetworkManager(5)`, as far as it is asked.
+/// The part of `org.freedesktop.NetworkManager(5)` that the agent uses.
 #[zbus::proxy(
     interface = "org.freedesktop.NetworkManager",
     default_service = "org.freedesktop.NetworkManager",
@@ -21,25 +20,21 @@ trait NetworkManager {
     fn metered(&self) -> zbus::Result<u32>;
 }
 
-/// Why `NetworkManager` cannot be asked.
+/// Why the query to `NetworkManager` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// It did not answer in time.
     #[error("no answer")]
     Timeout,
-    /// The bus cannot say whether it runs.
+    /// The bus daemon could not report whether `NetworkManager` is running.
     #[error(transparent)]
     Bus(#[from] fdo::Error),
-    /// The call failed.
+    /// Reading the `Metered` property failed.
     #[error(transparent)]
     Call(#[from] zbus::Error),
 }
 
-/// Whether the connection that is used by default is metered. A `NetworkManager` that is not there, or that
-/// cannot tell, means that it is not; it is not started for the question.
-///
-/// # Errors
-/// Why it cannot be asked, though it is there.
+/// Returns whether the default connection is metered. Returns `false` if `NetworkManager` is not
+/// running or does not know. Does not start `NetworkManager`.
 pub async fn is_metered(bus: &Connection) -> Result<bool, NetworkError> {
     timeout(LIMIT, ask(bus)).await.unwrap_or(Err(NetworkError::Timeout))
 }
@@ -51,7 +46,7 @@ async fn ask(bus: &Connection) -> Result<bool, NetworkError> {
         return Ok(false);
     }
     let manager = NetworkManagerProxy::builder(bus)
-        // A cache asks for all properties.
+        // Caching would fetch all properties.
         .cache_properties(CacheProperties::No)
         .build()
         .await?;

@@ -1,5 +1,5 @@
-//! The notes of the last check, such as broken sources. They are stored, so that a restarted agent
-//! does not report "up-to-date" until its next check.
+//! Stores the warnings from the last update check, such as broken package sources. Otherwise a
+//! restarted agent would report "up-to-date" until its next check.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ pub(super) fn load(state_dir: &Path) -> Vec<Verdict> {
     stored.map(|document| document.notes).unwrap_or_default()
 }
 
-/// A failure is only logged: the next check tries again.
+/// Saves the notes. A write error is only logged, because the next check tries again.
 pub(super) fn store(state_dir: &Path, notes: &[Verdict]) {
     if load(state_dir) == notes {
         return;

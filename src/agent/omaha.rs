@@ -1,5 +1,5 @@
-//! What comes of an update is told to a server of the Omaha protocol by a task of its own, in order. Nothing
-//! waits for that.
+//! Reports the progress of updates to an Omaha server. A background task sends the reports in
+//! order, so the cycle never waits for them.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -29,23 +29,23 @@ use tracing::{debug, warn};
 
 use super::calls::parse;
 
-/// How long the executor may take to say what runs.
+/// Timeout for asking the executor which release is installed.
 const QUICK: Duration = Duration::from_secs(120);
 
-/// The handle.
+/// Handle for querying the Omaha server and queueing reports to it.
 #[derive(Clone, Debug)]
 pub(super) struct Omaha {
     client: Arc<Client>,
     queue: UnboundedSender<(Server, Word)>,
-    /// When a server is asked.
+    /// Whether the server may be asked for an update now or only later.
     when: When,
 }
 
-/// What there is to tell.
+/// A queued report for the Omaha server.
 #[derive(Debug)]
 enum Word {
     News(News),
-    /// What a look at the channel has come to.
+    /// The result of checking the release channel.
     Looked {
         current: Option<Version>,
         target: Option<Version>,
@@ -53,7 +53,7 @@ enum Word {
 }
 
 impl Omaha {
-    /// Starts the task that tells.
+    /// Starts the background task that sends reports.
     pub fn start(bus: zbus::Connection, node: String, name: String, state_dir: &Path) -> Self {
         let (queue, words) = unbounded_channel();
         let client = Arc::new(Client::new(node, name, state_dir.join("channel/omaha.json")));
@@ -61,25 +61,28 @@ impl Omaha {
         Self { client, queue, when: When::Later(None) }
     }
 
-    /// The same, for a node with these settings, as it is now.
+    /// Returns a copy of the handle whose update-check timing follows `settings` at the current
+    /// time.
     pub fn under(&self, settings: &Settings) -> Self {
         let acts = settings.strategy != Strategy::Off;
         Self { when: When::of(acts.then_some(&settings.schedule), clock::wall()), ..self.clone() }
     }
 
-    /// When a server that this channel names is to be asked, if not now.
+    /// Returns when the channel's Omaha server will next be asked for an update, if that is
+    /// deferred.
     pub(crate) fn asks_at(&self, channel: &Channel) -> Option<Timestamp> {
         Server::of(channel).and_then(|_| self.when.later())
     }
 
-    /// Has the server hear of what is new in `new`.
+    /// Queues a report for each step of update progress between the states `old` and `new`.
     pub fn tell(&self, channel: Option<&Channel>, old: &State, new: &State) {
         for news in news(old, new) {
             self.say(channel, Word::News(news));
         }
     }
 
-    /// Has it hear of a release that was offered and is not taken.
+    /// Queues the result of a channel check, so that the server learns if a release it offered is
+    /// not being installed.
     pub fn looked(&self, channel: Option<&Channel>, report: Option<&Report>) {
         let Some(report) = report.filter(|report| report.problem.is_none()) else { return };
         let (current, target) = (report.current.clone(), report.target.clone());
@@ -93,11 +96,8 @@ impl Omaha {
         }
     }
 
-    /// Asks what may come next, if the node wants an `update`; otherwise it only says that the
-    /// node is there.
-    ///
-    /// # Errors
-    /// Why that is not known.
+    /// Asks the Omaha server which release to install next. If `update` is not wanted, only pings
+    /// the server.
     pub async fn ask(
         &self,
         channel: &Channel,
@@ -127,9 +127,9 @@ async fn tell(
         match &said {
             Ok(()) => {}
             Err(why) if unheard => {
-                debug!("the server that paces does not hear of the update: {why}");
+                debug!("cannot report the update's progress to the Omaha server: {why}");
             }
-            Err(why) => warn!("the server that paces does not hear of the update: {why}"),
+            Err(why) => warn!("cannot report the update's progress to the Omaha server: {why}"),
         }
         unheard = said.is_err();
     }

@@ -1,8 +1,8 @@
-//! Where the agent keeps its files.
+//! The directories that the agent reads its configuration from and stores its state in.
 
 use std::path::PathBuf;
 
-/// Where things are.
+/// The agent's configuration and state directories.
 #[derive(Clone, Debug)]
 pub struct Paths {
     /// Root of the configuration tree (`/`).

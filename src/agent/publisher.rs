@@ -1,4 +1,5 @@
-//! Tells the fleet what this node does: the newest record, in order, as soon as the store takes it.
+//! Publishes this node's status record to the lock store from a background task. Only the newest
+//! record is written, and failed writes are retried.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,29 +10,28 @@ use tracing::{debug, info};
 
 use super::input::Input;
 
-/// What is to be published, numbered.
+/// A node record that is waiting to be published.
 #[derive(Clone, Debug)]
 pub struct Item {
-    /// Number; grows.
+    /// Sequence number, incremented for each new record.
     pub number: u64,
-    /// Where to.
     pub store: Arc<SlotStore>,
-    /// What.
     pub record: NodeRecord,
 }
 
-/// How far publishing has come.
+/// The sequence number of the last published record, and the error of the last attempt if it
+/// failed.
 #[derive(Debug, Default)]
 struct Written {
     number: u64,
     failure: Option<String>,
 }
 
-/// The handle of the publishing task. One task writes, and the store sees to it that an older record
-/// never lands on a newer one.
+/// Handle for the task that publishes this node's record. There is a single writer, and the lock
+/// store ensures that an older record never overwrites a newer one.
 #[derive(Clone, Debug)]
 pub struct Publisher {
-    /// As this machine's cloud calls it.
+    /// This machine's cloud instance id.
     instance: Option<String>,
     wanted: watch::Sender<Option<Item>>,
     written: watch::Receiver<Written>,
@@ -39,7 +39,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Starts the task for one node.
+    /// Starts the background task that publishes the record of `node`.
     pub(super) fn start(node: String, inputs: UnboundedSender<Input>) -> Self {
         let (wanted, wanted_rx) = watch::channel(None);
         let (written_tx, written) = watch::channel(Written::default());
@@ -48,7 +48,7 @@ impl Publisher {
         Self { instance: node::instance(), wanted, written, losses }
     }
 
-    /// Makes `record` the one to publish; nothing happens when it is the last one already.
+    /// Queues `record` for publication, unless it is identical to the previous one.
     pub fn set(&self, store: &Arc<SlotStore>, record: NodeRecord) {
         let record = NodeRecord { instance: self.instance.clone(), ..record };
         self.wanted.send_if_modified(|item| {
@@ -63,14 +63,15 @@ impl Publisher {
         });
     }
 
-    /// How often the store has lost what this node told it: whatever was told before is to be told again.
+    /// Returns how often the lock store has lost this node's data. When the count rises, everything
+    /// published earlier must be published again.
     pub(crate) fn losses(&self) -> u64 {
         *self.losses.borrow()
     }
 
-    /// Waits until what was last set is published.
+    /// Waits until the most recently queued record has been published.
     pub(crate) async fn flushed(&self) {
-        // At a FleetLock server the record is only for people: no cycle waits for it.
+        // On a FleetLock server the record is only informational, so a cycle does not wait for it.
         let awaited = |item: &&Item| !matches!(*item.store, SlotStore::FleetLock(_));
         let number = self.wanted.borrow().as_ref().filter(awaited).map_or(0, |item| item.number);
         let mut written = self.written.clone();
@@ -78,7 +79,7 @@ impl Publisher {
         let _ = written.wait_for(|done| done.number >= number).await;
     }
 
-    /// Why the store did not take the last attempt, if it has answered.
+    /// Returns the error of the last attempt to publish, if the lock store returned one.
     pub fn failure(&self) -> Option<String> {
         self.written.borrow().failure.clone()
     }
@@ -120,7 +121,7 @@ async fn publish(
             None => tokio::select! {
                 changed = wanted.changed() => changed,
                 () = item.store.forgotten() => {
-                    info!("what this node has told of itself is lost or old by now; it is told again");
+                    info!("this node's record in the lock store is lost or out of date; publishing it again");
                     losses.send_modify(|count| *count += 1);
                     Ok(())
                 }

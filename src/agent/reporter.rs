@@ -1,4 +1,5 @@
-//! Makes this machine's record, and keeps the file for `node_exporter` in step with it.
+//! Builds the status record that this machine publishes to the fleet, and keeps the metrics file
+//! for `node_exporter` in sync with it.
 
 use std::{
     fs::{self, Permissions},
@@ -25,18 +26,20 @@ use tracing::debug;
 
 use super::snapshot::Snapshot;
 
-/// In the service's `RuntimeDirectory`, so it goes away with the agent instead of growing stale.
+/// The metrics file is in the service's `RuntimeDirectory`, so it disappears when the agent stops
+/// instead of going stale.
 const METRICS: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
 
 /// The name of the timeline in the state directory.
 pub(super) const TIMELINE_FILE: &str = "timeline.json";
 
-/// No failure here stops the agent.
+/// Maintains the timeline and the metrics file. Write errors are only logged, and never stop the
+/// agent.
 #[derive(Debug)]
 pub(super) struct Reporter {
     file: PathBuf,
     timeline: Timeline,
-    /// What the file of metrics holds.
+    /// The text last written to the metrics file.
     metrics: String,
 }
 
@@ -47,6 +50,7 @@ impl Reporter {
         Self { file, timeline, metrics: String::new() }
     }
 
+    /// Updates the timeline and the metrics file, and returns this node's record for the fleet.
     pub(super) fn record(
         &mut self,
         snapshot: &Snapshot,
@@ -92,7 +96,7 @@ impl Reporter {
     }
 }
 
-/// Whole or not at all, and readable by everyone despite the service's umask.
+/// Replaces `file` atomically, and makes it world-readable despite the service's umask.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     fs::write(&new, text)?;

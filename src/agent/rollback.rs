@@ -1,4 +1,5 @@
-//! The agent's part of `rebootctl rollback`.
+//! The agent's part of `rebootctl rollback`: gets a preview from the executor, and turns it into a
+//! request for the state machine.
 
 use std::time::Duration;
 
@@ -11,28 +12,28 @@ use super::calls::{CallError, parse, within};
 
 /// The preview hashes all saved packages, perhaps on a slow disk.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
-/// The number of packages that a cycle's reason names.
+/// The most packages that are listed by name in the reason of a rollback cycle.
 const NAMED: usize = 5;
 
 /// Why a plan cannot be rolled back.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("the last successful update is another one: {}", .0.short())]
+    #[error("the last successful update is a different one: {}", .0.short())]
     OtherPlan(PlanId),
-    /// Holds the executor's text.
+    /// The executor refused the rollback with this message.
     #[error("{0}")]
     Executor(String),
     #[error("no update is kept for a rollback")]
     NothingKept,
 }
 
-/// Queries the executor for what a rollback would change.
+/// Asks the executor which changes a rollback would make.
 pub(super) async fn preview(bus: &Connection) -> Result<RollbackPreview, CallError> {
     let executor = ExecutorProxy::new(bus).await?;
     parse(&within(PREVIEW_TIMEOUT, executor.preview_rollback()).await?)
 }
 
-/// Why `plan` cannot be rolled back.
+/// Returns the reason why `plan` cannot be rolled back, if there is one.
 pub(super) fn refusal(preview: &RollbackPreview, plan: &str) -> Option<Refusal> {
     let other = preview.plan.as_ref().filter(|kept| kept.as_str() != plan);
     other
@@ -41,7 +42,7 @@ pub(super) fn refusal(preview: &RollbackPreview, plan: &str) -> Option<Refusal> 
         .or_else(|| preview.refused.clone().map(Refusal::Executor))
 }
 
-/// The request of user `by` to roll back `plan`, or why that is impossible.
+/// Builds the request of user `by` to roll back `plan`. Fails if that plan cannot be rolled back.
 pub(super) fn request(
     preview: RollbackPreview,
     plan: &str,

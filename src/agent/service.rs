@@ -1,4 +1,5 @@
-//! The D-Bus side of the agent.
+//! The agent's D-Bus service, which `rebootctl` calls. Queries read the latest snapshot, and
+//! requests are forwarded to the driver.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -41,7 +42,8 @@ use super::{
 /// How long `Status` waits for the lock store.
 const LOOK: Duration = Duration::from_secs(3);
 
-/// Serves both interfaces, and begins what goes on beside the driver.
+/// Exports the `Status` and `Control` interfaces, and starts the background tasks that run
+/// alongside the driver.
 pub(super) async fn serve(
     bus: &Connection,
     snapshots: watch::Receiver<Snapshot>,
@@ -58,7 +60,8 @@ pub(super) async fn serve(
     bus.request_name(AGENT_NAME).await
 }
 
-/// The gate of both interfaces.
+/// The state shared by both D-Bus interfaces. It creates an `AgentCall` for each incoming method
+/// call.
 #[derive(Clone)]
 struct Server {
     snapshots: watch::Receiver<Snapshot>,
@@ -70,8 +73,9 @@ impl Gate for Server {
     type Call = Call;
     type Error = fdo::Error;
 
-    /// The bus has checked the caller's rights: its policy (`org.lockkeeper1.conf`) opens all of `Status` to
-    /// everyone, and all of `Control` to root and the group `lockkeeper`.
+    /// Accepts every call, because the bus has already checked the caller's permissions. Its policy
+    /// (`org.lockkeeper1.conf`) opens `Status` to everyone, and `Control` to root and the group
+    /// `lockkeeper`.
     async fn admit(&self, bus: &Connection, header: &Header<'_>) -> fdo::Result<Call> {
         let Self { snapshots, inputs, outbox } = self.clone();
         let sender = header.sender().map(UniqueName::to_owned);
@@ -79,7 +83,7 @@ impl Gate for Server {
     }
 }
 
-/// One method call.
+/// The context of one D-Bus method call to the agent.
 struct Call {
     snapshots: watch::Receiver<Snapshot>,
     inputs: UnboundedSender<Input>,
@@ -89,7 +93,8 @@ struct Call {
 }
 
 impl Call {
-    /// Lets the driver see the store as it is now, and waits until it has.
+    /// Reads the lock store, and waits until the driver has processed the result. Returns the
+    /// records of all nodes.
     async fn look(&self) -> BTreeMap<String, NodeRecord> {
         let (store, groups) = {
             let snapshot = self.snapshots.borrow();
@@ -115,7 +120,7 @@ impl Call {
         let snapshot = self.snapshots.borrow();
         let Some(job) = snapshot.state.phase.held() else { return Ok(()) };
         let (phase, why) = (snapshot.state.phase.word(), &job.reason);
-        Err(failed(format!("a cycle is under way ({phase}, {why}): ask after it")))
+        Err(failed(format!("a cycle is under way ({phase}, {why}): try again when it has finished")))
     }
 
     async fn rollback_preview(&self) -> fdo::Result<RollbackPreview> {
@@ -130,7 +135,7 @@ impl Call {
         answer.await.map_err(gone)?.map_err(failed)
     }
 
-    /// The caller's user name, for the journal.
+    /// Returns the caller's user name, for the journal.
     async fn user(&self) -> String {
         let user = async {
             let daemon = fdo::DBusProxy::new(&self.bus).await.ok()?;
@@ -138,7 +143,7 @@ impl Call {
         };
         match user.await {
             Some(id) => node::user_name(id).unwrap_or_else(|| format!("user {id}")),
-            None => "somebody".to_owned(),
+            None => "an unknown user".to_owned(),
         }
     }
 
@@ -196,7 +201,7 @@ impl StatusMethods for Call {
     async fn details(&self) -> fdo::Result<Json<Option<PlanDetails>>> {
         let Some(plan) = staged(&self.snapshots) else { return json(&None) };
         match ExecutorProxy::new(&self.bus).await?.describe(plan.as_str()).await {
-            // It has gone meanwhile.
+            // The plan was removed in the meantime.
             Err(error) if is_unknown(&error) => json(&None),
             answer => answer.map(Json::into_some).map_err(|error| failed(chain(&error))),
         }
@@ -208,7 +213,8 @@ impl StatusMethods for Call {
     }
 }
 
-/// Tells on `bus` how far work has come, whenever that is news; ends with the agent.
+/// Emits a D-Bus signal whenever the progress of staging or installing changes. Runs until the
+/// agent exits.
 async fn signal_progress(bus: zbus::Connection, mut snapshots: watch::Receiver<Snapshot>) {
     let Ok(emitter) = SignalEmitter::new(&bus, AGENT_PATH) else { return };
     let mut told = None;
@@ -223,7 +229,7 @@ async fn signal_progress(bus: zbus::Connection, mut snapshots: watch::Receiver<S
             step: String::new(),
         });
         if let Err(error) = emitter.progressed(&doing, percent, &step).await {
-            debug!("progress is not told: {error}");
+            debug!("cannot emit the progress signal: {error}");
         }
         told = now;
     }
@@ -284,7 +290,7 @@ impl ControlMethods for Call {
     async fn accept(&self, request: Json<AcceptRequest>) -> fdo::Result<Json<AcceptedDoc>> {
         let request = request
             .parse()
-            .map_err(|error| fdo::Error::InvalidArgs(format!("not a request: {error}")))?;
+            .map_err(|error| fdo::Error::InvalidArgs(format!("invalid request: {error}")))?;
         let by = self.user().await;
         let snapshot = self.snapshots.borrow().clone();
         let (wish, doc) = accept::decide(&self.bus, &snapshot, by, request)
@@ -331,7 +337,8 @@ impl ControlMethods for Call {
         let denials = said.parse().map_err(|e| failed(e.to_string()))?;
         let by = self.user().await;
         let lift = Lift { by, ..denials.named(&plans, name).map_err(|e| failed(e.to_string()))? };
-        // First what may fail: half of it would be a release without its plans.
+        // Call the executor first, because it may fail. In the other order, a failure would leave
+        // the plans allowed but their release still denied.
         executor.allow(json(&lift)?).await.map_err(|error| failed(chain(&error)))?;
         for plan in &lift.plans {
             self.wish(Event::Allow(plan.clone())).await?;
@@ -347,7 +354,7 @@ impl ControlMethods for Call {
     ) -> fdo::Result<Json<(LockDoc, LockDoc)>> {
         let change = change
             .parse()
-            .map_err(|error| fdo::Error::InvalidArgs(format!("not a change: {error}")))?;
+            .map_err(|error| fdo::Error::InvalidArgs(format!("invalid change to the lock: {error}")))?;
         let (store, group) = store_and_group(&self.snapshots, group);
         let before = store.view(std::slice::from_ref(&group)).await;
         let before = before.map_err(|error| store_failed(&error))?.remove(&group);
@@ -366,7 +373,8 @@ fn is_unknown(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownPlan"))
 }
 
-/// The store in force, and the group that is meant: an empty name is the first of this node's.
+/// Returns the active lock store and the group to use. An empty `group` means this node's first
+/// group.
 fn store_and_group(snapshots: &watch::Receiver<Snapshot>, group: &str) -> (Arc<SlotStore>, String) {
     let snapshot = snapshots.borrow();
     let first = || snapshot.groups.first().cloned().unwrap_or_default();
@@ -378,7 +386,8 @@ fn json<T: serde::Serialize>(document: &T) -> fdo::Result<Json<T>> {
     Json::new(document).map_err(|error| failed(error.to_string()))
 }
 
-/// A refusal is `Failed`; a store that cannot be used is `IOError`: another exit code of `rebootctl`.
+/// Converts a lock store error for D-Bus. A refusal becomes `Failed` and an unusable store
+/// `IOError`, so that `rebootctl` can exit with different codes.
 fn store_failed(error: &StoreError) -> fdo::Error {
     match error {
         StoreError::Refused(_) => failed(chain(error)),

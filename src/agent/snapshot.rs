@@ -1,4 +1,5 @@
-//! What the agent shows of itself: made after every step, read by the D-Bus side.
+//! A read-only view of the agent. The driver publishes one after every step, and the D-Bus service
+//! and background tasks read it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,41 +26,39 @@ use lockkeeper_core::{
 };
 use lockkeeper_lock::{NodeRecord, SlotStore};
 
-/// One look at the agent.
+/// The agent's state, settings and explanation at one point in time.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// The state.
     pub state: State,
-    /// Why things are as they are.
+    /// The verdicts that `rebootctl explain` shows.
     pub explanation: Explanation,
-    /// What the windows say, in words.
+    /// Whether a maintenance window is open and when the next one starts, as text.
     pub window: String,
-    /// Strategy word.
+    /// The name of the configured strategy.
     pub strategy: &'static str,
-    /// Lock groups.
+    /// The lock groups that this node is configured to be in.
     pub groups: Vec<String>,
-    /// Those, and the group of etcd's members where there may be one.
+    /// The configured lock groups, plus the group for etcd members if the lock may have one.
     pub lock_groups: Vec<String>,
     /// Node id.
     pub node: String,
     /// Host name.
     pub name: String,
-    /// What the fleet is told; filled in by the driver.
+    /// The status record that is published to the fleet. The driver fills it in.
     pub record: NodeRecord,
-    /// Which messages are sent, and where to.
+    /// Which notifications are sent, and where.
     pub notify: Notify,
-    /// What becomes of machines that are not heard.
+    /// The policy for machines that have stopped reporting.
     pub fleet: Rules,
-    /// Why a changed configuration is not in force.
+    /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
-    /// The lock store in force.
+    /// The active lock store.
     pub store: Arc<SlotStore>,
-    /// How far staging or installing has come.
+    /// The progress of staging or installing.
     pub progress: Option<Progress>,
 }
 
 impl Snapshot {
-    /// Takes one.
     pub fn of(
         state: &State,
         policy: &Policy,
@@ -91,47 +90,46 @@ impl Snapshot {
         }
     }
 
-    /// The same, with what is to be said of processes that use old files.
+    /// Adds the verdicts about processes that still use replaced files.
     #[must_use]
     pub(crate) fn with_stale(mut self, report: &Report) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
-    /// The same, with what has come of pulling images.
+    /// Adds the verdicts about pulling container images.
     #[must_use]
     pub(crate) fn with_images(mut self, report: &pull::Report) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
-    /// The same, with what the release channel has for this node.
+    /// Adds the verdicts about the release that the channel offers to this node.
     #[must_use]
     pub(crate) fn with_release(mut self, report: &followed::Report) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
-    /// The same, with these, which decide nothing.
+    /// Adds informational verdicts, which affect no decision.
     #[must_use]
     pub(crate) fn with_notes<'a>(mut self, notes: impl Iterator<Item = &'a Verdict>) -> Self {
         notes.for_each(|note| self.explanation.add(note.clone()));
         self
     }
 
-    /// The same, with how far work has come.
     #[must_use]
     pub(crate) fn with_progress(self, progress: Option<Progress>) -> Self {
         Self { progress, ..self }
     }
 
-    /// How many checks have ended, with the staging that followed them.
+    /// Returns how many update checks have finished, including the staging that followed them.
     pub(crate) fn checks_ended(&self) -> u64 {
         let running = self.state.supply.task != SupplyTask::Idle;
         self.state.supply.checks.saturating_sub(running.into())
     }
 
-    /// The answer to `Check`.
+    /// Builds the response to the D-Bus method `Check`.
     pub(crate) fn supply_doc(&self) -> SupplyDoc {
         let Explanation { verdict, also } = &self.explanation;
         let broken_source = Some(verdict).filter(|verdict| verdict.is(Word::SourceSilent));
@@ -144,14 +142,16 @@ impl Snapshot {
         }
     }
 
-    /// With the update that was refused, while it is not staged again.
+    /// Returns the packages that are kept back, including those of a refused update until an update
+    /// is staged again.
     pub fn kept_back(&self) -> Vec<KeptBack> {
         let refused = self.state.refused.iter().filter(|_| self.state.staged.is_none());
         let refused = refused.flat_map(|refused| refused.packages.iter());
         self.state.supply.kept_back.iter().chain(refused).cloned().collect()
     }
 
-    /// The answer to `Status`; `nodes` are the records of the fleet, if they could be read.
+    /// Builds the response to the D-Bus method `Status`. `nodes` holds the fleet's records, and is
+    /// empty if they could not be read.
     pub fn status(&self, nodes: &BTreeMap<String, NodeRecord>) -> StatusDoc {
         StatusDoc {
             schema: SCHEMA,
@@ -196,7 +196,7 @@ impl Snapshot {
             };
             LockDoc { error: error.clone(), ..doc }
         };
-        // The group of etcd's members goes without saying where nobody uses it.
+        // Omit the group for etcd members while no node uses it.
         let used = |group: &&String| {
             self.groups.contains(group) || view(group).is_some_and(|v| *v != SlotsView::default())
         };
@@ -215,7 +215,7 @@ fn window_words(state: &State, policy: &Policy, now: Now) -> String {
             format!("now; this node's turn comes {}", next(at))
         }
         Opening::OpenButWaiting { why: NotYet::TooShort, next: at, .. } => {
-            format!("now, but too little is left; next {}", next(at))
+            format!("now, but too little time is left; next {}", next(at))
         }
         Opening::Closed { next: at } => format!("closed; next {}", next(at)),
         Opening::Frozen { reason, next: at } => format!("frozen ({reason}); next {}", next(at)),

@@ -1,4 +1,5 @@
-//! Fetching what the release channel has signed, for the executor to judge.
+//! Downloads the release channel's signed metadata into the spool directory, where the executor
+//! verifies it.
 
 use std::time::Duration;
 
@@ -33,9 +34,9 @@ use crate::{
     input::Input,
 };
 
-/// Fetches what the channel has for this node into the spool, where one is followed, and asks the server
-/// that paces, if there is one. What cannot be fetched leaves the spool as it was. Answers with what the
-/// executor is to be told of that server.
+/// Downloads this node's channel metadata into the spool directory, if the node follows a channel.
+/// A failed download leaves the spool unchanged. If a pacing server (Omaha or Cincinnati) is
+/// configured, queries it and returns its response for the executor.
 pub(super) async fn fetch(
     context: &Context,
     executor: &ExecutorProxy<'_>,
@@ -45,8 +46,9 @@ pub(super) async fn fetch(
     let node = Node::of(&memory, context.node.clone(), channel.within.clone(), None)?;
     let seen = bring(context, channel, &node).await?;
     let Some(pacer) = &channel.pacer else { return Ok(None) };
-    // It may count whom it lets go: it is asked only for what would be taken, and never for a rollback. What
-    // the channel says by now is here already, also when nobody answers.
+    // The pacing server may count the nodes that it allows to update, so request an update only if
+    // it would be installed, and never for a rollback. The channel's metadata is already fetched,
+    // even if the server does not respond.
     let free = seen.report.target.filter(|_| !seen.back);
     let update = if free.is_some() { Update::Wanted } else { Update::NotWanted };
     let next = ask(context, channel, pacer, &node, update).await?;
@@ -56,7 +58,7 @@ pub(super) async fn fetch(
     Ok(Some(next))
 }
 
-/// Asks the server that paces what may come next.
+/// Asks the pacing server which releases this node may install next.
 async fn ask(
     context: &Context,
     channel: &Channel,
@@ -80,7 +82,8 @@ pub(super) fn remote(context: &Context, channel: &Channel) -> Result<Remote, Dow
     Remote::new(&channel.urls, channel.ca_file.as_deref(), manners(context))
 }
 
-/// Fetches the index of an image into the spool. Answers with it, and with where the pieces are.
+/// Downloads an image's chunk index into the spool directory. Returns the index, and the path of
+/// the chunk data on the server.
 pub(super) async fn bring_index(
     context: &Context,
     channel: &Channel,
@@ -95,12 +98,13 @@ fn manners(context: &Context) -> Manners {
     Manners { fastest, ..Manners::default() }
 }
 
-/// Fetches what a node may have, by what it knows, into the spool.
+/// Downloads the metadata of the releases that `node` may install into the spool directory.
 async fn bring(context: &Context, channel: &Channel, node: &Node) -> Result<Look, DownloadError> {
     bring::bring(&context.state_dir.join("channel"), channel, &manners(context), node).await
 }
 
-/// Shows what the executor has found, and what stood in the way of seeing more.
+/// Sends the executor's channel report to the driver for display, adding `fetch_error` if the
+/// download failed. Returns a hint for when to check again.
 pub(super) fn show(
     context: &Context,
     found: Option<Report>,
@@ -110,7 +114,7 @@ pub(super) fn show(
     let is_unseen = unseen.is_some();
     if let Some(error) = unseen {
         let why = chain(error);
-        warn!("the channel cannot be seen: {why}");
+        warn!("cannot fetch the release channel: {why}");
         report.problem.get_or_insert(why);
     }
     let asks_at = context.channel.as_ref().and_then(|channel| context.omaha.asks_at(channel));

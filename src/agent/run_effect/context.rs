@@ -1,4 +1,4 @@
-//! What each effect's task has to work with.
+//! The settings, handles and helpers that every effect's task receives.
 
 use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,19 +28,19 @@ use crate::{
     publisher::Publisher,
 };
 
-/// Deadline of verifying a stage and asking for a reboot (a whole point release on a slow disk).
+/// Timeout for verifying the staged packages and requesting a reboot, long enough for a whole point
+/// release on a slow disk.
 pub(super) const READY: Duration = Duration::from_secs(600);
 
-/// Between two looks at how far work has come.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The longest time between two samples of a maintainer script.
+/// The longest interval between checks on whether a maintainer script hangs.
 const SCRIPT_POLL: Duration = Duration::from_secs(15);
 
-/// Between two tries to learn whether a member of etcd runs on this node.
+/// Delay between attempts to find out whether an etcd member runs on this node.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// What every effect may use.
+/// The settings and handles that an effect uses, captured when it starts.
 pub(super) struct Context {
     pub(super) bus: zbus::Connection,
     pub(super) inputs: UnboundedSender<Input>,
@@ -55,34 +55,34 @@ pub(super) struct Context {
     pub(super) state_dir: PathBuf,
     pub(super) told: Told,
     pub(super) omaha: Omaha,
-    /// Whether images are to be pulled.
+    /// Whether any container images are configured to be pulled.
     pub(super) pull: bool,
-    /// Held while they are.
+    /// Held while container images are being pulled.
     pub(super) pulling: Arc<Mutex<()>>,
-    /// What hooks are told.
+    /// The description of the current cycle that is passed to hooks.
     pub(super) cycle: Cycle,
-    /// `packages.stalled_after`
+    /// How long a maintainer script may be idle before it is reported (`packages.stalled_after`).
     pub(super) stalled_after: Duration,
     /// The groups this node is in.
     pub(super) groups: Vec<String>,
-    /// Every group this node may hold a slot of.
+    /// Every group in which this node may hold a slot, including the group for etcd members.
     pub(super) lock_groups: Vec<String>,
 }
 
 pub(super) type Answer = Result<Outcome, EffectError>;
 
-/// How the last update has ended.
+/// The result of this node's last update.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum LastUpdate {
-    /// It has succeeded, or there was none.
+    /// The last update succeeded, or there has been none.
     Good,
-    /// It has failed, and is still installed.
+    /// The last update failed, and is still installed.
     Failed,
 }
 
 impl Context {
-    /// The groups in which this node waits for its turn: its own, and that of etcd's members if it
-    /// carries one. While that cannot be determined it does not queue; `seen` hears why.
+    /// Returns the groups in which this node must queue: its own, plus the group for etcd members
+    /// if it hosts one. Retries until that is known, and passes each error to `report_view`.
     pub(super) async fn turn_groups(
         &self,
         seen: &impl Fn(Result<Views, StoreError>),
@@ -103,12 +103,13 @@ impl Context {
         }
     }
 
-    /// On a canary, publishes the verified versions. After an error, the next check tries again.
+    /// Publishes the verified package versions, if this node is a canary. Errors are only logged,
+    /// because the next check tries again.
     pub(super) async fn tell_followers(&self, last: LastUpdate) {
         if self.canary.publish
             && let Err(why) = self.publish_verified(last).await
         {
-            warn!("followers are not told what was verified here: {}", chain(&why));
+            warn!("cannot publish this canary's verified versions to its followers: {}", chain(&why));
         }
     }
 
@@ -116,7 +117,7 @@ impl Context {
         let state = Systemd::new(self.bus.clone()).state().await?;
         let running = state == "running";
         if !running {
-            warn!("followers are not told of new versions: systemd is {state}");
+            warn!("not publishing new versions to followers: systemd is {state}");
         }
         let healthy = running && last == LastUpdate::Good;
         let health = if healthy { Health::Healthy } else { Health::Unhealthy };
@@ -126,14 +127,15 @@ impl Context {
         self.told.tell(&self.store, &self.groups, &self.node, verified, losses).await
     }
 
-    /// What uses old files is shown; nothing is decided by it here.
+    /// Sends the report on processes that use replaced files to the driver, for display only.
     pub(super) fn show(&self, stale: Option<Report>) {
         if let Some(report) = stale {
             let _ = self.inputs.send(Input::Stale(report));
         }
     }
 
-    /// Does work on a plan, while people can see how far it has come. What cannot be seen is left out.
+    /// Awaits `work`, and meanwhile polls the executor for the plan's progress and forwards it to
+    /// the driver. Failed polls are ignored.
     pub(super) async fn watched<T>(
         &self,
         executor: &ExecutorProxy<'_>,
@@ -157,7 +159,7 @@ impl Context {
         done
     }
 
-    /// Does `work`, and meanwhile reports a maintainer script that seems to hang.
+    /// Awaits `work`, and meanwhile reports any maintainer script that seems to hang.
     pub(super) async fn watching_scripts<T>(
         &self,
         executor: &ExecutorProxy<'_>,
@@ -187,19 +189,21 @@ impl Context {
         done
     }
 
-    /// Has the hooks of a point run; answers with why one of them says no.
+    /// Runs the hooks for `point`. If a hook refuses, returns its reason.
     pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, CallError> {
         hooks::run(&self.executor().await?, point, &self.cycle).await
     }
 
-    /// Hooks may tell people, or collect what they find. Nothing depends on them.
+    /// Runs the on-failure hooks, which may alert people or collect diagnostics. Their result does
+    /// not affect the cycle.
     pub(super) async fn tell_of_failure(&self) {
         if let Err(why) = self.hooks(Point::OnFailure).await {
-            warn!("the hooks for a failure are not run: {}", chain(&why));
+            warn!("cannot run the on-failure hooks: {}", chain(&why));
         }
     }
 
-    /// The outcome of an effect that must fetch nothing now because of the connection.
+    /// Returns the `Metered` outcome if downloads must wait because the connection is, or may be,
+    /// metered.
     pub(super) async fn metered(&self) -> Option<Outcome> {
         if self.download.on_metered == Metered::Go {
             return None;
@@ -219,8 +223,9 @@ impl Context {
     }
 }
 
-/// An admin may have taken the slot away. A store that cannot be asked changes nothing: what it
-/// granted outlives its own absence. FleetLock has no way to ask.
+/// Checks that this node still holds its slot, which an admin may have taken away. An unreachable
+/// store passes the check, because a granted slot stays valid during an outage. So does FleetLock,
+/// which has no such query.
 pub(super) async fn still_held(context: &Context) -> Result<(), EffectError> {
     if matches!(*context.store, SlotStore::FleetLock(_)) {
         return Ok(());

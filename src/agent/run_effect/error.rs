@@ -1,4 +1,4 @@
-//! Why an effect has failed.
+//! The error type shared by all effects. Its text becomes the reason in a failed outcome.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use lockkeeper_lock::{StoreError, etcd::QuorumError};
 
 use crate::{calls::CallError, canary::CanaryError};
 
-/// Why an effect has failed. Print it with [`chain`].
+/// Why an effect failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EffectError {
     #[error(transparent)]
@@ -42,17 +42,18 @@ pub(super) enum EffectError {
     DownloadsNotCancelled(CallError),
     #[error("the slot was taken away (rebootctl unlock)")]
     SlotTaken,
-    /// Holds the store's last failure, if it has answered.
+    /// Publishing the node's record timed out. Contains the lock store's last error, if it returned
+    /// one.
     #[error(
         "this node's record could not be published in the lock store: {}",
         .0.as_deref().unwrap_or("no answer")
     )]
     NotPublished(Option<String>),
-    /// Holds the executor's text.
+    /// A hook refused. Contains the executor's message.
     #[error("{0}")]
     HookRefused(String),
-    #[error("what is still starting cannot be determined: no answer")]
+    #[error("cannot determine which workloads are still starting: the executor did not respond")]
     AwaitedUnknown,
-    #[error("the boot to leave is not the running one")]
+    #[error("the reboot was requested for a boot that has already ended")]
     OtherBoot,
 }

@@ -1,4 +1,5 @@
-//! Pulling container images in the background. No decision depends on it.
+//! Pulls container images in the background after an update check. The state machine does not
+//! depend on the result.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,18 +12,20 @@ use crate::{
     input::Input,
 };
 
-/// Deadline of pulling all images (a slow registry).
+/// Timeout for pulling all container images, long enough for a slow registry.
 const PULL: Duration = Duration::from_secs(6 * 3600);
 
 /// How long a node waits for a running pull before it queues for a slot.
 const WAIT_FOR_PULL: Duration = Duration::from_secs(60);
 
-/// A cycle cancels a running pull. This short wait lets it take the images that were found with its packages.
+/// Waits briefly for a running pull, which the cycle would otherwise cancel. The cycle can then
+/// deploy the images that were found in the same check as its packages.
 pub(super) async fn wait_for_pull(context: &Context) {
     let _ = tokio::time::timeout(WAIT_FOR_PULL, context.pulling.lock()).await;
 }
 
-/// Begins to pull, unless that goes on already; people are shown what has come of it.
+/// Starts pulling container images, unless a pull is already running. The result is sent to the
+/// driver for display.
 pub(super) fn begin(context: &Context, executor: ExecutorProxy<'static>) {
     let inputs = context.inputs.clone();
     if !context.pull {

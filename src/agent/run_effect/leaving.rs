@@ -1,4 +1,5 @@
-//! Before the node is disturbed: what forbids it, and how the node leaves service and comes back.
+//! The effects that take the node out of service and back: checking for blockers, draining,
+//! rebooting and undraining.
 
 use std::{path::Path, time::Duration};
 
@@ -37,13 +38,13 @@ use crate::{
     rollback,
 };
 
-/// The last time that logged-in users are told.
+/// How long before the disruption logged-in users get their last warning.
 const LAST_CALL: Duration = Duration::from_secs(10);
 
-/// Whether the time of a cycle is restricted, so that the clock must be right.
+/// Whether cycles are restricted to certain times, in which case the clock must be synchronised.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Timing {
-    /// There are windows or freezes.
+    /// Maintenance windows or freezes are configured.
     Scheduled,
     AnyTime,
 }
@@ -58,16 +59,16 @@ impl Timing {
     }
 }
 
-/// Who wants a reboot.
+/// Whether an administrator or the update cycle requested a reboot.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum RebootCause {
-    /// An admin has asked for it.
+    /// An administrator requested the reboot.
     Admin,
-    /// The cycle needs it.
+    /// The update cycle needs the reboot.
     Cycle,
 }
 
-/// Looks for blockers before the node queues for a slot.
+/// Checks for blockers before the node queues for a slot.
 pub(super) async fn probe(
     context: Context,
     wish: Blockers,
@@ -81,7 +82,8 @@ pub(super) async fn probe(
     find_blockers(&context, &wish, job.as_ref(), broken, timing).await
 }
 
-/// Looks for blockers with the slot held. Downloads are cancelled only if the cycle would otherwise go on.
+/// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
+/// blocks the cycle.
 pub(super) async fn preflight(
     context: Context,
     wish: Blockers,
@@ -95,13 +97,13 @@ pub(super) async fn preflight(
         && blocker::clear(job, blockers).is_ok()
     {
         blockers.push(Blocker::new(Kind::Work, cancel_downloads(&context).await?));
-        // A download that ended just now has replaced the staged plan.
+        // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(refusal(&context, job).await);
     }
     Ok(outcome)
 }
 
-/// Cancels the executor's downloads. *Yes* means that one is still running.
+/// Cancels the executor's downloads. Returns *yes* if a download is still running.
 async fn cancel_downloads(context: &Context) -> Result<Evidence, EffectError> {
     let executor = context.executor().await?;
     match tokio::time::timeout(QUICK, executor.cancel_downloads()).await {
@@ -118,7 +120,7 @@ async fn cancel_downloads(context: &Context) -> Result<Evidence, EffectError> {
     }
 }
 
-/// Looks for what forbids a disturbance.
+/// Collects everything that forbids disrupting the node now, and runs the pre-lock hooks.
 async fn find_blockers(
     context: &Context,
     wish: &Blockers,
@@ -144,7 +146,8 @@ async fn find_blockers(
         blockers.push(refusal(context, job).await);
     }
     let may = job.is_none_or(|job| blocker::clear(job, &blockers).is_ok());
-    // Last, and only where nothing else is against it: they may have work to do.
+    // Run the pre-lock hooks last, and only if nothing else blocks the cycle, because they may do
+    // real work.
     if inhibitors == Evidence::No
         && may
         && let Some(why) = context.hooks(Point::PreLock).await?
@@ -158,7 +161,8 @@ async fn find_blockers(
     Ok(Outcome::Probed { inhibitors, quorum, blockers })
 }
 
-/// Whether the executor would refuse a plan, its rollback, or else a reboot: better known before the node is drained for it.
+/// Asks the executor whether it would refuse the job's plan, rollback or reboot, so that the node
+/// is not drained for nothing.
 async fn refusal(context: &Context, job: &Job) -> Blocker {
     let kind = match job {
         Job { purpose: Purpose::Rollback, .. } => Kind::Rollback,
@@ -182,7 +186,8 @@ async fn refusal(context: &Context, job: &Job) -> Blocker {
     Blocker::new(kind, evidence)
 }
 
-/// What would be cut off. An executor from before an upgrade may not know.
+/// Asks the executor for running work that a disruption would interrupt. An executor from before an
+/// upgrade may lack the method, which counts as no work.
 async fn at_work(context: &Context) -> Evidence {
     let said = async {
         let call = context.executor().await?.at_work().await;
@@ -199,7 +204,7 @@ async fn at_work(context: &Context) -> Evidence {
     }
 }
 
-/// What of `[blockers]` is seen now.
+/// Evaluates the conditions configured in `[blockers]`.
 async fn blockers(systemd: &Systemd, wish: &Blockers) -> Vec<Blocker> {
     let mut seen = vec![Blocker::new(Kind::Units, systemd.busy(&wish.units).await)];
     if wish.users == Users::Wait {
@@ -219,7 +224,7 @@ pub(super) async fn drain(context: Context, wish: Blockers, wait: Duration) -> A
     flushed(&context.publisher).await?;
     still_held(&context).await?;
     step_aside(&context.store).await;
-    // Load balancers notice meanwhile.
+    // Warn logged-in users while waiting for load balancers to notice the drain.
     let noticed = async {
         if wish.users == Users::Warn { give_notice(&context, wish.notice).await } else { Ok(()) }
     };
@@ -231,7 +236,8 @@ pub(super) async fn drain(context: Context, wish: Blockers, wait: Duration) -> A
     })
 }
 
-/// Where it was not drained, there is nothing to do.
+/// Returns the node to service by running the in-service hooks. Does nothing if the node was not
+/// drained.
 pub(super) async fn undrain(context: Context) -> Answer {
     match context.hooks(Point::InService).await? {
         Some(why) => Err(EffectError::HookRefused(why)),
@@ -239,7 +245,8 @@ pub(super) async fn undrain(context: Context) -> Answer {
     }
 }
 
-/// Tells whoever is logged in, and gives them a while. Where nobody is, nobody is waited for.
+/// Warns logged-in users repeatedly until `notice` has passed. Returns as soon as no user is logged
+/// in.
 async fn give_notice(context: &Context, notice: Duration) -> Result<(), EffectError> {
     let systemd = Systemd::new(context.bus.clone());
     let mut left = notice;
@@ -247,8 +254,8 @@ async fn give_notice(context: &Context, notice: Duration) -> Result<(), EffectEr
         match systemd.logged_in().await {
             Evidence::No => return Ok(()),
             Evidence::Yes { .. } => {}
-            // They would be told nothing, and have their while all the same.
-            Evidence::Unknown { why } => warn!("it is not known who is logged in: {why}"),
+            // Users may not receive the warning, but they still get the full notice period.
+            Evidence::Unknown { why } => warn!("cannot determine who is logged in: {why}"),
         }
         let executor = context.executor().await?;
         within(QUICK, executor.announce(left.as_secs())).await?;
@@ -259,15 +266,15 @@ async fn give_notice(context: &Context, notice: Duration) -> Result<(), EffectEr
     Ok(())
 }
 
-/// Hands etcd's leadership to another machine. Nothing depends on it: without, etcd elects a leader
-/// again when this machine is gone.
+/// Transfers etcd's leadership to another machine. A failure is only logged, because etcd elects a
+/// new leader anyway when this machine goes down.
 async fn step_aside(store: &SlotStore) {
     let aside = match node::addresses() {
         Ok(addresses) => store.step_aside(&addresses).await.map_err(|why| why.to_string()),
         Err(error) => Err(chain(&error)),
     };
     match aside {
-        Err(why) => warn!("etcd's leadership is not handed over: {why}"),
+        Err(why) => warn!("cannot hand over etcd's leadership: {why}"),
         Ok(Aside { handed_to, warning }) => {
             if let Some(name) = handed_to {
                 info!("etcd's leadership was handed to member {name}");
@@ -279,7 +286,9 @@ async fn step_aside(store: &SlotStore) {
     }
 }
 
-/// What is still starting is not to be interrupted. An executor from before an upgrade may not know.
+/// Returns an outcome that postpones the effect if workloads are still starting, because they must
+/// not be interrupted. An executor from before an upgrade may lack the method, which counts as
+/// none.
 pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outcome>, EffectError> {
     let call = tokio::time::timeout(QUICK, executor.awaited()).await;
     let awaited: Vec<Awaited> = match call {
@@ -290,7 +299,8 @@ pub(super) async fn awaited(executor: &ExecutorProxy<'_>) -> Result<Option<Outco
     Ok((!awaited.is_empty()).then_some(Outcome::Awaited(awaited)))
 }
 
-/// `installs`: the plan that the boot is for, if it is for one.
+/// Runs the pre-reboot hooks and asks the executor to reboot. `plan_to_install` is set if the next
+/// boot is to install a plan.
 pub(super) async fn reboot(
     context: Context,
     boot: String,

@@ -1,4 +1,5 @@
-//! Carries out effects: each in a task of its own, each ending in one `Done` event.
+//! Carries out the effects that the state machine issues. Each effect runs in its own task, which
+//! ends by sending one `Done` event to the driver.
 
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
@@ -57,16 +58,17 @@ mod leaving;
 mod packages;
 mod staging;
 
-/// Deadline of a look at the node's health: the admin's checks take five minutes at most.
+/// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
+/// most.
 const HEALTH: Duration = Duration::from_secs(600);
-/// Deadline of a check (a slow mirror, all lists new).
+/// Timeout for an update check, long enough to download all package lists from a slow mirror.
 const CHECK: Duration = Duration::from_secs(1800);
-/// Deadline of restarting services.
+/// Timeout for restarting the services that use replaced files.
 const RESTART: Duration = Duration::from_secs(900);
-/// How much of a rollback's notes `explain` shows.
+/// The most bytes of a rollback's notes that `rebootctl explain` shows.
 const NOTES_BYTES: usize = 380;
 
-/// Runs effects.
+/// Starts a task for each effect, and tracks the tasks so that they can be aborted.
 #[derive(Debug)]
 pub(crate) struct Runner {
     bus: zbus::Connection,
@@ -74,18 +76,17 @@ pub(crate) struct Runner {
     publisher: Publisher,
     node: String,
     name: String,
-    /// Where the agent remembers things.
     state_dir: PathBuf,
     told: Told,
     omaha: Omaha,
-    /// Held while images are pulled.
+    /// Held while container images are being pulled.
     pulling: Arc<Mutex<()>>,
     acquire: Option<JoinHandle<()>>,
     running: BTreeMap<&'static str, AbortHandle>,
 }
 
 impl Runner {
-    /// A runner that reports to `inputs`.
+    /// Creates a runner that sends the outcomes of effects to `inputs`.
     pub fn new(
         bus: zbus::Connection,
         inputs: UnboundedSender<Input>,
@@ -109,17 +110,18 @@ impl Runner {
         }
     }
 
-    /// Uses another host name from now on.
+    /// Sets the host name that later effects use.
     pub fn rename(&mut self, name: String) {
         self.name = name;
     }
 
-    /// Tells the server that paces, if it is one that wants to know, what this step means for an update.
+    /// Reports the update progress between the states `old` and `new` to the Omaha server, if the
+    /// channel has one.
     pub fn tell(&self, old: &State, new: &State, settings: &Settings) {
         self.omaha.tell(settings.channel.as_ref(), old, new);
     }
 
-    /// Begins one effect.
+    /// Starts one effect in the background.
     pub fn run(
         &mut self,
         id: EffectId,
@@ -225,8 +227,8 @@ impl Runner {
         }
     }
 
-    /// Ends the tasks that check and stage, so that they start no download during a cycle. This also closes the
-    /// pipe through which the executor receives an image.
+    /// Aborts the check and stage tasks, so that they start no download during a cycle. This also
+    /// closes the pipe through which the executor receives an image.
     fn abort_supply(&mut self) {
         for word in ["check", "stage"] {
             if let Some(task) = self.running.remove(word).filter(|task| !task.is_finished()) {
@@ -275,7 +277,8 @@ impl Runner {
         }));
     }
 
-    /// Runs `effort` and reports. A predecessor of the same kind is no longer waited for by anybody.
+    /// Runs `work` in a task and sends its outcome to the driver. Aborts any earlier task for the
+    /// same kind of effect, whose outcome is no longer needed.
     fn spawn(
         &mut self,
         word: &'static str,
@@ -295,7 +298,7 @@ impl Runner {
 
 async fn check(context: Context, last: LastUpdate) -> Answer {
     if let Err(why) = context.packages().await {
-        warn!("what is not finished in the packages cannot be determined: {}", chain(&why));
+        warn!("cannot check for half-installed packages: {}", chain(&why));
     }
     if let Some(metered) = context.metered().await {
         return Ok(metered);
@@ -323,11 +326,13 @@ async fn check(context: Context, last: LastUpdate) -> Answer {
     Ok(Outcome::Checked { plan, kept_back, reboot, choice, again })
 }
 
-/// Why the executor's check has failed. `unseen`: why the channel could not be fetched before it.
+/// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel
+/// had already failed before the check.
 fn check_failure(error: CallError, unseen: Option<EffectError>) -> EffectError {
     let error = layout::is_link().map_or(EffectError::Call(error), EffectError::StateIsLink);
     match unseen {
-        // The cause comes first: the executor only misses what was not fetched.
+        // Report the fetch error first: the executor only failed because the fetched files are
+        // missing.
         Some(cause) if !chain(&error).contains(&chain(&cause)) => {
             EffectError::ChannelNotFetched { cause: Box::new(cause), then: Box::new(error) }
         }
@@ -338,7 +343,7 @@ fn check_failure(error: CallError, unseen: Option<EffectError>) -> EffectError {
 async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
     if let Some(waiting) = waiting {
         waiting.abort();
-        // Ended by the abort or by itself: either way it does nothing any more.
+        // Whether the task was aborted or had already finished, it has stopped after this await.
         let _ = waiting.await;
     }
     let left = context.store.leave(&context.lock_groups, &context.node, &context.nonce).await;
@@ -350,18 +355,20 @@ async fn record(context: Context) -> Answer {
     Ok(Outcome::Recorded)
 }
 
-/// No deadline: an apply is never given up half-way.
+/// Installs a plan. There is no timeout, because an installation must never be abandoned half-way.
 async fn apply(context: Context, plan: PlanId) -> Answer {
     let executor = context.executor().await?;
     let outcome = applied(context.watched(&executor, &plan, executor.apply(plan.as_str())).await)?;
     if matches!(outcome, Outcome::PackagesFailed(_)) {
-        // No halt follows, which would tell people.
+        // This kind of failure does not halt the group, which is where the on-failure hooks
+        // normally run.
         context.tell_of_failure().await;
     }
     Ok(outcome)
 }
 
-/// No deadline: a boot that was cut off while it installed may have left everything to do.
+/// Completes an installation that ran during boot. There is no timeout, because an interrupted boot
+/// may have left the whole installation to do.
 async fn finish(context: Context, plan: PlanId) -> Answer {
     let executor = context.executor().await?;
     applied(context.watched(&executor, &plan, executor.finish(plan.as_str())).await)
@@ -377,10 +384,11 @@ fn applied(answer: zbus::Result<Json<ApplyReport>>) -> Answer {
     })
 }
 
-/// No deadline either.
+/// Rolls back a plan. There is no timeout, because a rollback must never be abandoned half-way.
 async fn undo(context: Context, plan: PlanId) -> Answer {
     let executor = context.executor().await?;
-    // Before a requested rollback, the preflight has waited for services that are starting.
+    // For a requested rollback, the preflight has already waited for services that are still
+    // starting.
     let answer = if context.cycle.rollback {
         context.watched(&executor, &plan, executor.roll_back(plan.as_str())).await
     } else if let Some(awaited) = leaving::awaited(&executor).await? {
@@ -400,22 +408,25 @@ async fn undo(context: Context, plan: PlanId) -> Answer {
     })
 }
 
-/// What an update without a reboot has left running on old files first: what does not come up again
-/// can still be started then.
+/// Restores the recorded workloads. Services that still use replaced files are restarted first, so
+/// that the restore can start any that fail to come back.
 async fn restore(context: Context, plan: Option<PlanId>, grace: Duration) -> Answer {
     let executor = context.executor().await?;
     if let Some(plan) = plan {
         context.show(restart_stale(&executor, &plan).await?);
     }
-    // Units, containers, the time these may take to become healthy, and newer images of theirs.
+    // The timeout covers starting units and containers, waiting for the containers to become
+    // healthy, and recreating them with newer images.
     let limit = grace + Duration::from_secs(3600);
     let restored = parse(&within(limit, executor.restore(grace.as_secs())).await?)?;
-    // Those that fail are owed, and keep the node from being healthy.
+    // A post-boot hook that fails stays pending, and the node counts as unhealthy until it
+    // succeeds.
     context.hooks(Point::PostBoot).await?;
     Ok(Outcome::Restored(restored))
 }
 
-/// An executor from before an upgrade may not know how, and still be there.
+/// Restarts the services that use replaced files. Returns `None` if an executor from before an
+/// upgrade is still running and lacks the method.
 async fn restart_stale(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
@@ -428,8 +439,9 @@ async fn restart_stale(
     }
 }
 
-/// `failed`: the update has failed here; undoing it is a way to fix the node. `fails`: it is not being
-/// undone (any more).
+/// Checks the node's health. `accept_rollback` means that the update failed on this node, so a
+/// rollback to the previous versions also passes. `in_failed_phase` means that the update failed
+/// and no rollback is in progress.
 async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: bool) -> Answer {
     if fails {
         context.tell_of_failure().await;
@@ -437,8 +449,9 @@ async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: boo
     let plan = plan.as_ref().map_or("", PlanId::as_str);
     let executor = context.executor().await?;
     if !fails {
-        // What came too late for its first start. What does not come up is seen below, whatever is said here; an
-        // executor from before an upgrade does not know how.
+        // Try again to start the workloads that were still down at the last health check. The
+        // result is ignored: the check below finds anything that stays down, and an executor from
+        // before an upgrade lacks the method.
         let _ = within(HEALTH, executor.restore_again()).await;
     }
     let mut report: HealthReport = parse(&within(HEALTH, executor.verify(plan, failed)).await?)?;
@@ -453,8 +466,9 @@ async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
     Ok(Outcome::Confirmed)
 }
 
-/// In service first, then the slot: the next node drains only after this one is back, and with it
-/// the member of etcd it carries. One that was never down has no member to wait for.
+/// Publishes that the node is back in service, and only then releases its slot. The next node thus
+/// drains only after this node, and any etcd member it hosts, is back. A node that never went down
+/// skips the wait for etcd.
 async fn release(context: Context, settle: Duration, was_down: bool) -> Answer {
     flushed(&context.publisher).await?;
     if was_down {

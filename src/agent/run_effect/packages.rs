@@ -1,4 +1,5 @@
-//! What is not finished in the packages, as the executor sees it.
+//! Asks the executor about half-installed packages, has it repair them, and reads whether a reboot
+//! is needed.
 
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use super::{
 };
 use crate::calls::{CallError, QUICK, parse, within};
 
-/// After so long without a call the executor has left.
+/// An idle executor has exited after this long without a call.
 const LEAVES: Duration = Duration::from_secs(35);
 
-/// No deadline: what was begun is never given up half-way.
+/// Repairs half-installed packages. There is no timeout, because a repair must never be abandoned
+/// half-way.
 pub(super) async fn repair(context: Context) -> Answer {
     let executor = context.executor().await?;
     let repaired = context.watching_scripts(&executor, executor.repair()).await;
@@ -26,10 +28,12 @@ pub(super) async fn repair(context: Context) -> Answer {
 }
 
 impl Context {
-    /// Looks, and has it remembered.
+    /// Asks the executor for half-installed packages, and also passes the result to the state
+    /// machine.
     pub(super) async fn packages(&self) -> Result<Unfinished, CallError> {
         let answer = match self.ask().await? {
-            // One from before an upgrade is still there.
+            // An executor from before an upgrade is still running. Wait for it to exit, then call
+            // the new one.
             Err(error) if is_unknown_method(&error) => {
                 tokio::time::sleep(LEAVES).await;
                 self.ask().await?

@@ -1,5 +1,5 @@
-//! Staging: the executor fetches packages; of an image the agent fetches the pieces that the executor lacks, and
-//! hands them over through a pipe.
+//! Stages a plan. The executor downloads packages itself. For a system image, the agent downloads
+//! the chunks that the executor is missing and passes them through a pipe.
 
 use std::{io, os::fd::OwnedFd, time::Duration};
 
@@ -22,10 +22,10 @@ use super::{
 };
 use crate::calls::{parse, within};
 
-/// Deadline of finding out what is missing (two images are read, and one is written).
+/// Timeout for finding out which chunks are missing, which reads two images and writes one.
 const LOOK: Duration = Duration::from_secs(3600);
 
-/// The image of the plan that is to be staged, if it is one.
+/// Returns the system image of the plan being staged, or `None` if the plan has no image.
 pub(super) fn image(state: &State, id: &PlanId) -> Option<SystemImage> {
     match &state.supply.task {
         SupplyTask::Staging { plan, .. } if plan.id == *id => plan.image.as_deref().cloned(),
@@ -33,7 +33,7 @@ pub(super) fn image(state: &State, id: &PlanId) -> Option<SystemImage> {
     }
 }
 
-/// Stages a plan.
+/// Downloads and verifies everything that a plan needs.
 pub(super) async fn stage(context: Context, plan: PlanId, image: Option<SystemImage>) -> Answer {
     if let Some(metered) = context.metered().await {
         return Ok(metered);
@@ -49,14 +49,14 @@ pub(super) async fn stage(context: Context, plan: PlanId, image: Option<SystemIm
     Ok(Outcome::Staged)
 }
 
-/// Brings the image of a plan into a slot, unless it is in one.
+/// Downloads a plan's system image into an image slot, unless a slot already contains it.
 async fn bring(
     context: &Context,
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
     image: &SystemImage,
 ) -> Result<(), EffectError> {
-    // Without a channel somebody has put it there by hand.
+    // Without a channel, an administrator has put the image into the slot manually.
     let Some(followed) = &context.channel else { return Ok(()) };
     let (index, path) = channel::bring_index(context, followed, image).await?;
     let lacks = parse(&within(LOOK, executor.lacks(plan.as_str())).await?)?;
@@ -66,22 +66,22 @@ async fn bring(
     let (receiver, mut sender) = pipe.map_err(EffectError::Pipe)?;
     let sending = async {
         let sent = pieces::fetch(&remote, &path, &index, &runs, &mut sender).await;
-        // Whoever reads sees its end.
+        // Close the pipe so that the executor sees end of file.
         drop(sender);
         sent
     };
     let taking = within(STAGE, executor.take_image(plan.as_str(), OwnedFd::from(receiver).into()));
     match tokio::join!(sending, taking) {
         (Ok(bytes), Ok(())) => {
-            info!("image {}: {bytes} bytes were fetched of {}", image.version, index.packed_size());
+            info!("image {}: downloaded {bytes} of {} bytes", image.version, index.packed_size());
             Ok(())
         }
-        // What ended it comes first: the other end has seen only that nothing comes, or goes, any more.
+        // Report the root cause. The other end of the pipe only saw end of file or a broken pipe.
         (Err(error @ (PiecesError::Fetch(_) | PiecesError::Unknown(_))), _) => Err(error.into()),
         (_, Err(error)) => Err(error.into()),
         (Err(error), Ok(())) => Err(error.into()),
     }
 }
 
-/// Deadline of a staging (a slow mirror, a whole point release).
+/// Timeout for staging, long enough for a whole point release from a slow mirror.
 pub(super) const STAGE: Duration = Duration::from_secs(6 * 3600);
