@@ -1,5 +1,5 @@
-//! Our own program as a process of a user: in a unit of its own, with the user's rights and a fence
-//! around it, ended at a limit. What it answers is read within bounds.
+//! Runs lockkeeper's own executable as an unprivileged user, in a sandboxed transient unit with a
+//! timeout. The size of the helper's response is limited.
 
 use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 
@@ -8,49 +8,47 @@ use zbus::Connection;
 
 use crate::oneshot::{self, Oneshot, OneshotError};
 
-/// The word it is started with.
+/// The subcommand that starts the executable as a user helper.
 pub const VERB: &str = "as-user";
-/// No answer is longer.
 const LONGEST: u64 = 1 << 20;
-/// What it has started may hold its output open; its own words are read by then.
+/// How long to wait for end of file after the helper has exited. Its children may keep the pipe
+/// open, but its own output has been read by then.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// There is no answer.
+/// Why the user helper returned no usable response.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// It could not be run.
+    /// The helper's unit could not be run.
     #[error(transparent)]
     Run(#[from] OneshotError),
-    /// It ended in another way than by answering.
-    #[error("{unit} ended without an answer: {word} (its journal may say why)")]
+    /// The helper failed, timed out or was stopped.
+    #[error("{unit} ended without a response: {word} (see its journal)")]
     Ended {
-        /// Its unit.
         unit: String,
-        /// As systemd says it.
+        /// The unit's `Result` property, such as `timeout`.
         word: String,
     },
-    /// It said more than anybody asked for, or no text.
-    #[error("the answer of {unit} is too long, or no text")]
+    /// The helper's output is too long, is not UTF-8, or could not be read to its end.
+    #[error("the response of {unit} is too long or is not text")]
     Unfit {
-        /// Its unit.
         unit: String,
     },
 }
 
-/// Who is asked, and how long it may take.
+/// The unit, user and timeout for one run of the user helper.
 #[derive(Debug)]
 pub struct Asked<'a> {
-    /// Its unit: callers see to it that there is only one of a name at a time.
+    /// The unit name. Callers must not run two units with the same name at once.
     pub unit: &'a str,
-    /// [`Path`] of our own program.
+    /// The [`Path`] of lockkeeper's own executable.
     pub program: &'a Path,
-    /// The user's number.
     pub uid: u32,
-    /// All its processes are ended after this long.
+    /// All of the unit's processes are killed after this long.
     pub limit: Duration,
 }
 
-/// Hands `order` to a process of the user; its answer, which is the user's word.
+/// Runs the helper as the user, with `request` on its standard input, and returns its output. The
+/// user controls that output, so it must not be trusted.
 pub async fn ask(bus: &Connection, asked: &Asked<'_>, order: &[u8]) -> Result<String, AskError> {
     let Asked { unit, program, uid, limit } = asked;
     let (reader, writer) = io::pipe().map_err(OneshotError::io(unit))?;
@@ -60,7 +58,7 @@ pub async fn ask(bus: &Connection, asked: &Asked<'_>, order: &[u8]) -> Result<St
     let program = program.to_string_lossy();
     let oneshot = Oneshot {
         name: unit,
-        description: "lockkeeper: what a user runs without root",
+        description: "lockkeeper: helper for a user's rootless workloads",
         argv: &[&program, VERB],
         environment: &["LC_ALL=C.UTF-8"],
         limit: *limit,
@@ -90,7 +88,7 @@ pub async fn ask(bus: &Connection, asked: &Asked<'_>, order: &[u8]) -> Result<St
     String::from_utf8(answer).map_err(|_| unfit())
 }
 
-/// Not more than would be too long already: whoever goes on writing meets a closed pipe.
+/// Reads at most one byte more than the size limit. A helper that keeps writing gets a broken pipe.
 async fn read(reader: pipe::Receiver) -> io::Result<Vec<u8>> {
     let mut answer = Vec::new();
     reader.take(LONGEST + 1).read_to_end(&mut answer).await?;
@@ -113,7 +111,7 @@ mod tests {
         });
         let answer = read(reader).await.unwrap();
         assert_eq!(answer.len() as u64, LONGEST + 1);
-        // The writer met a closed pipe.
+        // The writer thread stops because the pipe is closed.
         flood.join().unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! Cluster managers on this machine.
+//! Detects cluster managers, such as Pacemaker, on this machine. lockkeeper leaves the workloads
+//! that they manage alone.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -9,11 +10,12 @@ use lockkeeper_core::{
 
 use super::{Systemd, SystemdError};
 
-/// Is there once the kernel has DRBD's module.
+/// This path exists once the DRBD kernel module is loaded.
 const DRBD: &str = "/sys/module/drbd";
 
 impl Systemd {
-    /// Which there are; one that cannot be asked about is part of the answer.
+    /// Detects the cluster managers on this machine. If systemd cannot be queried, the result
+    /// records the error.
     pub async fn managers(&self) -> Managers {
         match self.found().await {
             Ok(found) => Managers::of(&found, Path::new(DRBD).exists()),

@@ -1,14 +1,15 @@
-//! What systemd's files say, without asking systemd: also of a system that does not run.
+//! Reads unit files directly instead of querying systemd, so it also works on a system that is not
+//! running.
 
 use std::{fs, path::Path};
 
-/// Where units are, the strongest first (systemd.unit(5)).
+/// The unit search path, highest precedence first (systemd.unit(5)).
 const FOLDERS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
-/// Whether something lets systemd start `unit`, on the system below `root`: it is not masked, and some
-/// target wants it where it can be enabled at all. A unit that is not there is not systemd's to start,
-/// but perhaps somebody else's (cron).
+/// Returns whether `unit` can get started on the system under `root`: it is not masked, and it is
+/// enabled if it has a `WantedBy=` line. Also returns `true` if the unit does not exist, because
+/// cron may run the job instead.
 #[must_use]
 pub fn starts(root: &Path, unit: &str) -> bool {
     let Some(text) = FOLDERS.iter().find_map(|folder| text(&root.join(folder).join(unit))) else {
@@ -21,7 +22,7 @@ pub fn starts(root: &Path, unit: &str) -> bool {
     !enabled || FOLDERS.iter().any(|folder| is_wanted(&root.join(folder), unit))
 }
 
-/// The text of a unit; empty where it is masked, by a link to /dev/null.
+/// Reads a unit file. Returns an empty string if the unit is masked by a symlink to /dev/null.
 fn text(path: &Path) -> Option<String> {
     let link = fs::read_link(path).is_ok_and(|target| target == Path::new("/dev/null"));
     if link { Some(String::new()) } else { fs::read_to_string(path).ok() }
@@ -48,15 +49,15 @@ mod tests {
             fs::create_dir_all(path(at).parent().unwrap()).unwrap();
             fs::write(path(at), text).unwrap();
         };
-        assert!(starts(root.path(), "a.timer"), "it may be cron's");
+        assert!(starts(root.path(), "a.timer"), "cron may run the job instead");
         write("usr/lib/systemd/system/a.timer", "[Timer]\n[Install]\nWantedBy=timers.target\n");
-        assert!(!starts(root.path(), "a.timer"), "it is disabled");
+        assert!(!starts(root.path(), "a.timer"), "the timer is disabled");
         let wants = path("etc/systemd/system/timers.target.wants");
         fs::create_dir_all(&wants).unwrap();
         symlink("/usr/lib/systemd/system/a.timer", wants.join("a.timer")).unwrap();
         assert!(starts(root.path(), "a.timer"));
         write("usr/lib/systemd/system/a.service", "[Service]\nExecStart=/bin/a\n");
-        assert!(starts(root.path(), "a.service"), "others start it");
+        assert!(starts(root.path(), "a.service"), "other units may start a static unit");
         for mask in ["etc/systemd/system/a.service", "run/systemd/system/a.service"] {
             fs::create_dir_all(path(mask).parent().unwrap()).unwrap();
             symlink("/dev/null", path(mask)).unwrap();

@@ -1,4 +1,4 @@
-//! Starting and restarting units, and waiting until systemd is done with each.
+//! Starts and restarts units, and waits for the resulting systemd jobs to finish.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -12,35 +12,37 @@ use super::{
     proxies::{JobRemovedStream, ManagerProxy},
 };
 
-/// What became of a request to start or restart a unit.
+/// The result of a systemd job that starts or restarts a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Started {
-    /// The job is done. The unit need not run: its condition may fail, or it may have ended at once.
+    /// The job succeeded. The unit is not necessarily running: its condition may have failed, or it
+    /// may have exited at once.
     Done,
-    /// The job ended otherwise: `failed`, `dependency`, `timeout`, `canceled`, …
+    /// The job ended with another result: `failed`, `dependency`, `timeout`, `canceled`, …
     Ended(String),
-    /// systemd refused to queue it.
+    /// systemd refused to queue the job.
     Refused(String),
-    /// The job has not ended in time; it goes on.
+    /// The job did not finish in time, and is still running.
     Late,
 }
 
 impl fmt::Display for Started {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Done => f.write_str("its job is done"),
-            Self::Ended(result) => write!(f, "its job ended: {result}"),
+            Self::Done => f.write_str("its systemd job is done"),
+            Self::Ended(result) => write!(f, "its systemd job ended with the result {result}"),
             Self::Refused(why) => write!(f, "systemd refused: {why}"),
-            Self::Late => f.write_str("its job has not ended in time"),
+            Self::Late => f.write_str("its systemd job did not finish in time"),
         }
     }
 }
 
-/// A finished job: its path and its result.
+/// The object path and result of a finished job, from systemd's `JobRemoved` signal.
 type Removed = (OwnedObjectPath, String);
 
-/// Jobs systemd finishes from now on. They are collected by a task of their own: hundreds may end
-/// during a boot, and a stream nobody reads would hold up every reply on the connection.
+/// A subscription to systemd's `JobRemoved` signals. A separate task drains them, because hundreds
+/// of jobs may finish during a boot, and an unread stream would block every reply on the
+/// connection.
 struct JobWatch {
     removed: mpsc::UnboundedReceiver<Removed>,
     task: JoinHandle<()>,
@@ -74,8 +76,8 @@ async fn collect(mut stream: JobRemovedStream, sender: mpsc::UnboundedSender<Rem
 }
 
 impl Systemd {
-    /// Starts units all at once (systemd knows their order) and waits for each job, together no
-    /// longer than `limit`. A failed unit is reset first, so that its start limit does not count.
+    /// Starts all units at once, leaving their ordering to systemd, and waits up to `limit` in
+    /// total for the jobs. Failed units are reset first, so that their start limit does not apply.
     pub async fn start(
         &self,
         names: &[String],
@@ -88,13 +90,14 @@ impl Systemd {
     pub async fn reset_failed(&self, names: &[String]) -> Result<(), SystemdError> {
         let manager = self.manager().await?;
         for name in names {
-            // Refused only if the unit has been unloaded, which resets it too.
+            // This only fails if the unit has been unloaded, which also resets it.
             let _ = manager.reset_failed_unit(name).await;
         }
         Ok(())
     }
 
-    /// Restarts those of the units that run, as [`Systemd::start`] starts them.
+    /// Restarts those of the units that are running, and waits for the jobs like
+    /// [`Systemd::start`].
     pub async fn restart(
         &self,
         names: &[String],
@@ -115,7 +118,7 @@ impl Systemd {
         let mut ends = BTreeMap::new();
         let mut jobs = Vec::new();
         for name in names {
-            // It need not be loaded, nor failed: then there is nothing to reset.
+            // Ignore errors: a unit that is not loaded or has not failed needs no reset.
             let _ = manager.reset_failed_unit(name).await;
             let job = match verb {
                 Verb::Start => manager.start_unit(name, "replace").await,
@@ -131,7 +134,6 @@ impl Systemd {
     }
 }
 
-/// What is done to units.
 #[derive(Clone, Copy)]
 enum Verb {
     Start,

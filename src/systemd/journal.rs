@@ -1,5 +1,5 @@
-//! What systemd has written in the journal about units: which were started, were stopped because somebody asked
-//! for it, have ended well, or have failed. A unit that has ended may be unloaded, and says nothing itself.
+//! Reads from the journal which units were started, were stopped on request, completed or failed.
+//! The journal is needed because systemd may unload a unit once it has ended.
 
 use std::time::Duration;
 
@@ -15,16 +15,15 @@ use tracing::debug;
 
 use super::{Systemd, SystemdError};
 
-/// Reading takes this long at most.
 const READING: Duration = Duration::from_secs(20);
 
-/// systemd's own numbers for its messages (`journalctl --catalog`).
+/// The `MESSAGE_ID` values of systemd's messages about units (`journalctl --catalog`).
 const STARTED: &str = "39f53479d3a045ac8e11786248231fbf";
 const STOPPED: &str = "9d1aaa27d60140bd96365438aad20286";
 const DONE: &str = "7ad2d189f7e94e70a38c781354912448";
 const FAILED: &str = "d9b373ed55a64feb8242e02dbe79a49c";
 
-/// One entry, as far as it matters here.
+/// The fields that lockkeeper needs from an entry in `journalctl`'s JSON output.
 #[derive(Deserialize)]
 struct Entry {
     #[serde(rename = "__REALTIME_TIMESTAMP")]
@@ -38,13 +37,14 @@ struct Entry {
 }
 
 impl Systemd {
-    /// What has become of these units in a boot of the kernel (its id; none: this one), the oldest first. A
-    /// journal that cannot be read tells nothing.
+    /// Returns the start, stop and failure events of `units`, oldest first, for the kernel boot
+    /// with id `boot` (by default the current one). Returns no events if the journal cannot be
+    /// read.
     pub async fn notes(&self, boot: Option<&str>, units: &[String]) -> Vec<Note> {
         if units.is_empty() {
             return Vec::new();
         }
-        // Only the service manager's own word counts.
+        // Trust only entries that the service manager itself has written.
         let (manager, field) = match self.runtime() {
             None => ("_PID=1", "UNIT"),
             Some(_) => ("_SYSTEMD_USER_UNIT=init.scope", "USER_UNIT"),
@@ -63,7 +63,7 @@ impl Systemd {
         match timeout(READING, command.output()).await {
             Ok(Ok(text)) => text.lines().filter_map(note).collect(),
             Ok(Err(error)) => {
-                debug!("the journal says nothing of units: {}", chain(&error));
+                debug!("cannot read unit events from the journal: {}", chain(&error));
                 Vec::new()
             }
             Err(_) => {
@@ -75,7 +75,8 @@ impl Systemd {
 }
 
 impl Systemd {
-    /// The last lines that a unit of the system has printed since its latest start. `None` if they cannot be read.
+    /// Returns the last lines that a system unit has logged since its latest start, or `None` if
+    /// they cannot be read.
     pub async fn output_since_start(&self, name: &str, lines: usize) -> Option<String> {
         // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
         // while the unit waits for its restart.
@@ -90,7 +91,8 @@ impl Systemd {
         Some(newest_first.lines().rev().collect::<Vec<_>>().join("\n"))
     }
 
-    /// Whether `name`, which was stopped then, is bound to a unit that has failed or was started again since.
+    /// Returns whether the stop of unit `name` at time `at` was probably caused by a dependency: a
+    /// unit it is bound to has failed, or has been started again since.
     pub async fn was_stopped_with_another(
         &self,
         name: &str,
@@ -114,7 +116,7 @@ fn note(line: &str) -> Option<Note> {
     let Entry { at, message, job, unit } = serde_json::from_str(line).ok()?;
     let event = match (message.as_str(), job.as_deref()) {
         (STARTED, _) => Event::Started,
-        // What is restarted is stopped, too.
+        // A restart also logs a stop message, so check the job type.
         (STOPPED, Some("stop")) => Event::Stopped,
         (DONE, _) => Event::Done,
         (FAILED, _) => Event::Failed,

@@ -1,4 +1,5 @@
-//! systemd: units and jobs, logind's inhibitors and reboot, timedated's clock, the boot we are in.
+//! The D-Bus client for systemd, logind, machined and timedated. It reads and starts units,
+//! requests reboots, and runs hooks and health checks in transient units.
 
 pub mod as_user;
 pub mod cluster;
@@ -25,78 +26,76 @@ use std::path::{Path, PathBuf};
 
 use zbus::{DBusError as _, ObjectPath, proxy::CacheProperties};
 
-use proxies::LookProxy;
+use proxies::PropertiesProxy;
 
-/// systemd, over the system bus; or the service manager of a user, over the user's own bus.
+/// A connection to systemd over the system bus, or to a user's service manager over that user's
+/// bus.
 #[derive(Clone, Debug)]
 pub struct Systemd {
     bus: zbus::Connection,
     runtime: Option<PathBuf>,
 }
 
-/// systemd or logind did not do what was asked.
+/// A request to systemd or logind failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
-    /// The bus, systemd or logind answered with an error, or not at all.
+    /// The bus, systemd or logind returned an error, or did not respond.
     #[error("{call} failed")]
     Call {
-        /// The D-Bus method, with its subject.
+        /// The D-Bus method, and the unit or object it was called for.
         call: String,
-        /// Why.
         source: zbus::Error,
     },
-    /// A unit lacks a property, or has it in another type.
+    /// A unit lacks a property, or the property has an unexpected type.
     #[error("{unit} has no readable {property}")]
     Property {
-        /// Which unit.
         unit: String,
-        /// Which property.
         property: &'static str,
     },
 }
 
 impl Systemd {
-    /// `bus`: the system bus.
+    /// Creates a client for the system's service manager. `bus` must be the system bus.
     #[must_use]
     pub fn new(bus: zbus::Connection) -> Self {
         Self { bus, runtime: None }
     }
 
-    /// `bus`: a user's own bus; `runtime`: the user's runtime directory (`/run/user/1000`).
+    /// Creates a client for a user's service manager, from the user's bus and runtime directory
+    /// (`/run/user/1000`).
     #[must_use]
     pub fn of_user(bus: zbus::Connection, runtime: PathBuf) -> Self {
         Self { bus, runtime: Some(runtime) }
     }
 
-    /// The runtime directory of the user whose manager it is; none for the system's.
+    /// Returns the user's runtime directory, or `None` for the system's service manager.
     #[must_use]
     pub fn runtime(&self) -> Option<&Path> {
         self.runtime.as_deref()
     }
 
-    /// The bus it is reached on.
     pub fn bus(&self) -> &zbus::Connection {
         &self.bus
     }
 
-    /// An object of a service, to be looked at.
-    async fn object<'p, P>(&self, service: &'static str, path: P) -> zbus::Result<LookProxy<'p>>
+    /// Returns a proxy for reading the properties of a D-Bus object, without caching.
+    async fn object<'p, P>(&self, service: &'static str, path: P) -> zbus::Result<PropertiesProxy<'p>>
     where
         P: TryInto<ObjectPath<'p>>,
         P::Error: Into<zbus::Error>,
     {
-        let look = LookProxy::builder(&self.bus).destination(service).path(path);
+        let look = PropertiesProxy::builder(&self.bus).destination(service).path(path);
         look.cache_properties(CacheProperties::No).build().await
     }
 }
 
-/// Turns a bus error into ours, with the call that met it.
+/// Returns a closure that wraps a D-Bus error together with the name of the failed call.
 fn failed(call: impl Into<String>) -> impl FnOnce(zbus::Error) -> SystemdError {
     move |source| SystemdError::Call { call: call.into(), source }
 }
 
-/// Whether the last part of the D-Bus error's name is `word`. The bus's own errors have a type in zbus,
-/// and come as that.
+/// Returns whether the last component of the D-Bus error's name is `suffix`. zbus reports the bus's
+/// standard errors as a separate variant, so both variants are checked.
 fn says(error: &zbus::Error, word: &str) -> bool {
     let name = match error {
         zbus::Error::MethodError(name, ..) => name.to_string(),

@@ -1,20 +1,19 @@
-//! Users whose own service manager runs from the boot on, without a session (`loginctl enable-linger`).
+//! Lists the users with lingering enabled (`loginctl enable-linger`), whose service manager runs
+//! from boot without a login session.
 
 use zbus::OwnedObjectPath;
 
 use super::{Systemd, SystemdError, failed, says, units::Look};
 
-/// A user who lingers.
+/// A user with lingering enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lingering {
-    /// `alice`
     pub name: String,
-    /// `1000`
     pub uid: u32,
 }
 
 impl Lingering {
-    /// The unit of the system that the user's own manager is.
+    /// Returns the name of the system unit that runs this user's service manager.
     #[must_use]
     pub fn manager(&self) -> String {
         format!("user@{}.service", self.uid)
@@ -22,7 +21,7 @@ impl Lingering {
 }
 
 impl Systemd {
-    /// Every user who lingers, but for root, by name.
+    /// Returns all users with lingering enabled except root, sorted by name.
     pub async fn lingering(&self) -> Result<Vec<Lingering>, SystemdError> {
         let rows = match self.login().await?.list_users().await {
             Err(_) if self.is_without_logind().await => Vec::new(),
@@ -33,7 +32,7 @@ impl Systemd {
             match self.user(&path).await {
                 Ok(look) if look.get("Linger") => found.push(Lingering { name, uid }),
                 Ok(_) => {}
-                // The last session has ended since.
+                // The user's last session has ended since the list was read.
                 Err(error) if says(&error, "UnknownObject") => {}
                 Err(error) => return Err(failed(format!("reading user {name}"))(error)),
             }

@@ -1,4 +1,5 @@
-//! logind: who inhibits a shutdown, and the reboot itself.
+//! Lists shutdown inhibitors and requests reboots through logind. Falls back to systemd itself on
+//! systems without logind.
 
 use std::fs;
 
@@ -7,27 +8,28 @@ use zbus::proxy::CacheProperties;
 
 use super::{
     Systemd, SystemdError, failed,
-    proxies::{InhibitorRow, LoginProxy, ManagerProxy, NamesProxy},
+    proxies::{InhibitorRow, LoginProxy, ManagerProxy, BusDaemonProxy},
     says,
 };
 
-/// `SD_LOGIND_ROOT_CHECK_INHIBITORS`: also for root, a block inhibitor means no.
+/// `SD_LOGIND_ROOT_CHECK_INHIBITORS`: honour block inhibitors even when root requests the reboot.
 const CHECK_INHIBITORS: u64 = 1;
-/// `SD_LOGIND_REBOOT_VIA_KEXEC`: by kexec, if a kernel is loaded for that; else an ordinary one.
+/// `SD_LOGIND_REBOOT_VIA_KEXEC`: reboot with kexec if a kernel is loaded, and normally otherwise.
 const KEXEC: u64 = 2;
 /// `SD_LOGIND_SOFT_REBOOT` (systemd 254 and later).
 const SOFT_REBOOT: u64 = 4;
 
-/// logind's answer to a request to reboot.
+/// logind's response to a reboot request.
 #[derive(Debug)]
 pub enum Rebooting {
-    /// It happens now, or after the delay inhibitors.
+    /// The reboot starts now, or when the delay inhibitors have finished.
     Accepted,
-    /// Not now.
+    /// The reboot is not possible now, for the given reason.
     Refused(String),
 }
 
-/// logind's note of a shutdown that is scheduled (`shutdown -r +5`), if there is one.
+/// Returns the content of logind's file about a scheduled shutdown (`shutdown -r +5`), if there is
+/// one.
 #[must_use]
 pub fn scheduled_shutdown() -> Option<String> {
     std::fs::read_to_string("/run/systemd/shutdown/scheduled").ok()
@@ -42,7 +44,7 @@ impl Systemd {
             .map_err(failed("the connection to logind"))
     }
 
-    /// Does somebody inhibit a shutdown? Any user may ask.
+    /// Checks whether any program blocks a shutdown with an inhibitor lock. Needs no privileges.
     pub async fn inhibitors(&self) -> Evidence {
         match self.list_inhibitors().await {
             Ok(rows) => evidence(&rows),
@@ -57,17 +59,19 @@ impl Systemd {
         }
     }
 
-    /// Whether there is no logind here, as in many containers: a call would have started it. Nobody is logged
-    /// in then, and nobody inhibits anything. One that is only being restarted has left its inhibitors.
+    /// Returns whether this system has no logind, as in many containers, and thus no sessions or
+    /// inhibitors. Call this after a failed logind call, which would have activated an installed
+    /// logind. A logind that is only restarting is recognised by the inhibitor files it left
+    /// behind.
     pub(super) async fn is_without_logind(&self) -> bool {
         let owned = async {
-            NamesProxy::new(&self.bus).await?.name_has_owner("org.freedesktop.login1").await
+            BusDaemonProxy::new(&self.bus).await?.name_has_owner("org.freedesktop.login1").await
         };
         let inhibitors = fs::read_dir("/run/systemd/inhibit").into_iter().flatten();
         matches!(owned.await, Ok(false)) && inhibitors.count() == 0
     }
 
-    /// As `systemctl reboot` does it where there is no logind.
+    /// Starts `reboot.target` directly, as `systemctl reboot` does without logind.
     async fn reboot_by_systemd(&self) -> Result<Rebooting, SystemdError> {
         let manager =
             ManagerProxy::new(&self.bus).await.map_err(failed("the connection to systemd"))?;
@@ -75,23 +79,25 @@ impl Systemd {
         started.map(|_| Rebooting::Accepted).map_err(failed("starting reboot.target"))
     }
 
-    /// Asks logind for a reboot. systemd before 257 lets root override every inhibitor, so they are
-    /// looked up first, and logind is told to look again.
+    /// Asks logind for a reboot. systemd before 257 lets root override every inhibitor, so this
+    /// checks the inhibitors first, and also tells logind to check them.
     pub async fn reboot(&self) -> Result<Rebooting, SystemdError> {
         self.leave(None).await
     }
 
-    /// The same by kexec, of the kernel that is loaded.
+    /// Asks logind for a kexec reboot into the loaded kernel.
     pub async fn reboot_by_kexec(&self) -> Result<Rebooting, SystemdError> {
         self.leave(Some(KEXEC)).await
     }
 
-    /// The same for a soft-reboot, where [`Systemd::soft_reboots`] says that there is such a thing.
+    /// Asks logind for a soft-reboot. Use it only if [`Systemd::soft_reboot_count`] shows that
+    /// systemd supports them.
     pub async fn soft_reboot(&self) -> Result<Rebooting, SystemdError> {
         self.leave(Some(SOFT_REBOOT)).await
     }
 
-    /// Whether a reboot or shutdown is under way that logind was asked for.
+    /// Returns whether logind is preparing a reboot or shutdown. Without logind, returns whether
+    /// systemd is stopping.
     pub async fn is_leaving(&self) -> Result<bool, SystemdError> {
         match self.login().await?.preparing_for_shutdown().await {
             Err(_) if self.is_without_logind().await => self.is_stopping().await,
@@ -99,11 +105,12 @@ impl Systemd {
         }
     }
 
-    /// Whether a reboot or shutdown is under way, with logind or without.
+    /// Returns whether a reboot or shutdown is in progress, whether or not it was requested through
+    /// logind.
     pub async fn is_going_down(&self) -> Result<bool, SystemdError> {
         match self.is_leaving().await {
             Ok(true) => Ok(true),
-            // logind is among the first to stop.
+            // logind is among the first services to stop, so ask systemd too.
             leaving => Ok(self.is_stopping().await? || leaving?),
         }
     }
@@ -119,14 +126,14 @@ impl Systemd {
             Evidence::No => {}
             Evidence::Yes { reasons } => return Ok(Rebooting::Refused(reasons.join("; "))),
             Evidence::Unknown { why } => {
-                return Ok(Rebooting::Refused(format!("inhibitors are not known: {why}")));
+                return Ok(Rebooting::Refused(format!("cannot list the shutdown inhibitors: {why}")));
             }
         }
         let login = self.login().await?;
         match request(&login, way).await {
             Ok(()) => Ok(Rebooting::Accepted),
             Err(error) if says(&error, "AccessDenied") => Ok(Rebooting::Refused(chain(&error))),
-            // Another request came first: if it is a shutdown, ours is as good as accepted.
+            // Another request came first. If that is a shutdown, treat our request as accepted.
             Err(error) if says(&error, "OperationInProgress") => Ok(if self.is_leaving().await? {
                 Rebooting::Accepted
             } else {
@@ -140,8 +147,8 @@ impl Systemd {
     }
 }
 
-/// With flags where logind knows them (systemd 246 and later). `way`: the flag of a short one, which never
-/// becomes another request.
+/// Calls `RebootWithFlags` (systemd 246 and later), and falls back to `Reboot` on older versions.
+/// There is no fallback if `fast_reboot_flag` requests kexec or a soft-reboot.
 async fn request(login: &LoginProxy<'_>, way: Option<u64>) -> zbus::Result<()> {
     if let Some(way) = way {
         return login.reboot_with_flags(CHECK_INHIBITORS | way).await;

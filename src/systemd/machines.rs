@@ -1,4 +1,5 @@
-//! Machines inside this one, as systemd-machined knows them: containers of systemd-nspawn, and virtual machines.
+//! Asks systemd-machined for the systemd-nspawn containers and virtual machines on this host, to
+//! find those that would not come back after a reboot.
 
 use std::{fs, path::Path};
 
@@ -7,14 +8,15 @@ use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
 use super::{Systemd, SystemdError, failed, proxies::MachinesProxy, says};
 
-/// Has a link for each guest that libvirt starts with itself.
+/// This directory has a symlink for each guest that libvirt starts automatically.
 const AUTOSTART: &str = "/etc/libvirt/qemu/autostart";
-/// Starts the guests that ran at the shutdown, where it is told to.
+/// If configured to, this service starts the guests that were running at shutdown.
 const GUESTS: &str = "libvirt-guests.service";
 const GUESTS_SETTINGS: [&str; 2] = ["/etc/default/libvirt-guests", "/etc/sysconfig/libvirt-guests"];
 
 impl Systemd {
-    /// Those that nothing starts again. None where there is no machined.
+    /// Returns the running guests that nothing would start again after a reboot. The list is empty
+    /// if machined is not available.
     pub async fn machines_by_hand(&self) -> Result<Vec<Machine>, SystemdError> {
         let machined = MachinesProxy::builder(&self.bus).cache_properties(CacheProperties::No);
         let machined = machined.build().await.map_err(failed("the connection to machined"))?;
@@ -32,15 +34,15 @@ impl Systemd {
                 }
                 "libvirt does not start it at boot (virsh autostart)"
             } else if class == "vm" {
-                "a virtual machine that no service runs"
+                "a virtual machine that is not run by any service"
             } else {
-                // Others see to their containers themselves.
+                // Other container managers restart their own containers.
                 continue;
             };
             match self.unit_of(&path).await {
                 Ok(unit) if !unit.ends_with(".service") => found.push(Machine { name, why }),
                 Ok(_) => {}
-                // It ended since.
+                // The machine has stopped since the list was read.
                 Err(error) if says(&error, "UnknownObject") => {}
                 Err(error) => return Err(failed(format!("reading machine {name}"))(error)),
             }
@@ -63,14 +65,15 @@ impl Systemd {
     }
 }
 
-/// It is not installed, or is masked.
+/// Returns whether the error means that machined is not installed or is masked.
 fn is_absent(error: &zbus::Error) -> bool {
     let words = ["ServiceUnknown", "NameHasNoOwner", "UnitMasked", "NoSuchUnit"];
     words.into_iter().any(|word| says(error, word))
 }
 
-/// Whether libvirt has a guest among those it starts that machined knows by this name: `qemu-3-shop`, without
-/// what no host name may have, and perhaps cut off.
+/// Returns whether libvirt autostarts the guest that machined calls `machine`. machined's name
+/// looks like `qemu-3-shop`: it omits characters that are invalid in host names, and may be
+/// truncated.
 fn is_autostarted(folder: &Path, machine: &str) -> bool {
     let letters =
         |text: &str| -> String { text.chars().filter(char::is_ascii_alphanumeric).collect() };

@@ -1,4 +1,5 @@
-//! systemd itself: reading its unit files again, and executing itself again.
+//! Operations on the service manager: reloading unit files, stopping units, and re-executing
+//! systemd.
 
 use std::time::Duration;
 
@@ -6,16 +7,16 @@ use tokio::time::{Instant, sleep};
 
 use super::{Systemd, SystemdError, failed, says};
 
-/// How often it is asked whether it is back.
+/// How often systemd is polled while waiting for units to stop or for a re-execution to finish.
 const EVERY: Duration = Duration::from_millis(100);
 
 impl Systemd {
-    /// Has systemd read all unit files again (`systemctl daemon-reload`).
+    /// Makes systemd reload all unit files (`systemctl daemon-reload`).
     pub async fn reload(&self) -> Result<(), SystemdError> {
         self.manager().await?.reload().await.map_err(failed("Reload"))
     }
 
-    /// Has systemd stop a unit; does not wait for its end.
+    /// Asks systemd to stop a unit, without waiting for it to stop.
     pub async fn stop(&self, unit: &str) -> Result<(), SystemdError> {
         let stopped = self.manager().await?.stop_unit(unit, "replace").await;
         stopped.map(drop).map_err(failed(format!("StopUnit {unit}")))
@@ -38,13 +39,13 @@ impl Systemd {
         Ok(())
     }
 
-    /// Has systemd re-execute itself (`systemctl daemon-reexec`), and waits until it answers
-    /// again, at most for `limit`. It keeps its state: no unit notices.
+    /// Makes systemd re-execute itself (`systemctl daemon-reexec`), and waits up to `limit` for it
+    /// to respond again. systemd keeps its state, so units are not affected.
     pub async fn reexecute(&self, limit: Duration) -> Result<(), SystemdError> {
         let deadline = Instant::now() + limit;
         match self.manager().await?.reexecute().await {
             Err(error) if says(&error, "NoReply") || says(&error, "Disconnected") => {}
-            // It goes without an answer, as its manual says.
+            // systemd does not reply to `Reexecute`, as its manual documents.
             other => other.map_err(failed("Reexecute"))?,
         }
         loop {

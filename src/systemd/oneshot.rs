@@ -1,5 +1,5 @@
-//! A program that is run to its end in a transient unit of its own: what it may do is not limited by
-//! what we may do, and nothing that it has started is left.
+//! Runs a program to completion in a transient unit. The program is not confined by the caller's
+//! sandbox, and none of its child processes outlive it.
 
 use std::{
     fs::File,
@@ -13,81 +13,80 @@ use tokio::time::{Instant, sleep};
 use zbus::{Connection, Fd, OwnedObjectPath, Variant};
 
 use super::{
-    proxies::{LookProxy, ManagerProxy},
+    proxies::{PropertiesProxy, ManagerProxy},
     transient::{self, TransientError},
 };
 
-/// From SIGTERM to SIGKILL.
+/// The time between SIGTERM and SIGKILL when the unit is stopped.
 const STOPPING: Duration = Duration::from_secs(5);
-/// Beyond its limit, systemd has this long to end it and to say so.
+/// Extra time after the unit's timeout for systemd to stop the unit and report the result.
 const LEEWAY: Duration = Duration::from_secs(30);
-/// syslog(3)
+/// The syslog(3) priority for warnings.
 const LOG_WARNING: i32 = 4;
-/// Between two looks; they become rarer.
+/// The interval between polls of the unit starts at this value, and doubles up to the maximum.
 const FIRST_LOOK: Duration = Duration::from_millis(10);
 const LAST_LOOK: Duration = Duration::from_millis(500);
 
-/// What is run.
+/// A program to run in a transient one-shot unit.
 #[derive(Debug)]
 pub struct Oneshot<'a> {
-    /// Its unit: there is only one of a name.
+    /// The unit name. Only one unit with a given name can exist at a time.
     pub name: &'a str,
-    /// For people.
+    /// The unit's `Description=`.
     pub description: &'a str,
-    /// The program, by its whole path, and its arguments.
+    /// The program's absolute path, followed by its arguments.
     pub argv: &'a [&'a str],
-    /// `NAME=value`
+    /// Environment variables, as `NAME=value`.
     pub environment: &'a [&'a str],
-    /// All its processes are ended after this long.
+    /// All of the unit's processes are killed after this long.
     pub limit: Duration,
-    /// Whose rights it has: root's when there is none. A user's has a fence around it as well, and its
-    /// errors go to the journal.
+    /// The user id to run as, or `None` for root. With a user id, the program also runs in a
+    /// sandbox, and its standard error goes to the journal.
     pub user: Option<u32>,
 }
 
-/// How it ended, as systemd tells it.
+/// How a one-shot unit ended, as reported by systemd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Result {
-    /// `success`, `exit-code`, `signal`, `timeout`, …
+    /// The unit's `Result` property: `success`, `exit-code`, `signal`, `timeout`, …
     pub word: String,
-    /// Its exit status.
+    /// The exit status of the main process.
     pub status: i32,
-    /// The signal that ended it, if one did.
+    /// The signal that killed the main process, if any.
     pub signal: Option<i32>,
 }
 
-/// A program could not be run, or its end not be seen.
+/// A program could not be run in a unit, or its result could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum OneshotError {
-    /// systemd, or the bus, said no.
+    /// systemd or the bus returned an error.
     #[error(transparent)]
     Systemd(#[from] TransientError),
-    /// No pipe, or no memory, for what it reads and says.
-    #[error("{unit} cannot be prepared")]
+    /// The pipe for the program's output, or the memory file for its input, could not be created.
+    #[error("cannot set up the input and output of {unit}")]
     Io {
-        /// Which unit.
         unit: String,
-        /// Why.
         source: io::Error,
     },
-    /// An earlier run does not end, or the end of this one is not told.
+    /// An earlier run of the unit did not end in time, or systemd did not report the end of this
+    /// run.
     #[error("{unit} has not ended in time")]
     Stuck {
-        /// Which unit.
         unit: String,
     },
 }
 
 impl OneshotError {
-    /// Adds the unit's name.
+    /// Returns a closure that wraps an I/O error together with the unit's name.
     pub fn io(unit: &str) -> impl FnOnce(io::Error) -> Self + '_ {
         move |source| Self::Io { unit: unit.to_owned(), source }
     }
 }
 
-/// Runs it with `input` to read, and `output` to write to. A run of that name that is under way (whoever
-/// began it is gone) is waited for before; what is left of an ended one is cleared away. Callers see to
-/// it that no two of them run one name at a time.
+/// Runs the program with `input` as its standard input and `output` as its standard output.
+///
+/// If a unit with the same name is still running because its caller died, waits for that unit
+/// first. A unit that has ended is removed. Callers must not run the same unit name concurrently.
 pub async fn run(
     bus: &Connection,
     oneshot: &Oneshot<'_>,
@@ -98,7 +97,7 @@ pub async fn run(
     run_with(bus, oneshot, input, output).await
 }
 
-/// As [`run`], with something open to read.
+/// Like [`run`], but takes an open file descriptor as the standard input.
 pub(crate) async fn run_with(
     bus: &Connection,
     oneshot: &Oneshot<'_>,
@@ -118,7 +117,7 @@ pub(crate) async fn run_with(
         }
         looks.pause(&unit).await?;
     }
-    // Whoever reads the output sees its end only when no copy of ours is left.
+    // Close our copies of the pipe's write end, or the reader would never see end of file.
     drop(properties);
     let mut looks = Looks::within(oneshot.limit + LEEWAY);
     let result = loop {
@@ -131,7 +130,8 @@ pub(crate) async fn run_with(
     Ok(result)
 }
 
-/// Text to read, in memory that outlives us; none where there is none.
+/// Puts `input` into a memory file, which stays readable even if this process exits. Returns `None`
+/// for empty input.
 pub(crate) fn in_memory(input: &[u8]) -> io::Result<Option<OwnedFd>> {
     if input.is_empty() {
         return Ok(None);
@@ -152,13 +152,13 @@ fn properties<'a>(
     let mut properties = vec![
         ("Description", oneshot.description.into()),
         ("Type", "oneshot".into()),
-        // Until it is cleared away, how it ended can be read.
+        // Keep the unit loaded after it exits, so that its result can be read.
         ("RemainAfterExit", true.into()),
         ("ExecStart", transient::command(program, arguments)),
         ("Environment", oneshot.environment.to_vec().into()),
         ("TimeoutStartUSec", usec(oneshot.limit).into()),
         ("TimeoutStopUSec", usec(STOPPING).into()),
-        // That it was started and has ended is no news: what has come of it is told by whoever asked.
+        // Suppress systemd's routine start and finish messages. The caller logs the outcome.
         ("LogLevelMax", LOG_WARNING.into()),
     ];
     if let Some(input) = input {
@@ -173,11 +173,13 @@ fn properties<'a>(
     properties
 }
 
-/// What keeps a process of a user to looking and asking.
+/// Returns the unit properties that run a process as `user` in a read-only sandbox with resource
+/// limits.
 fn fence(user: u32) -> [(&'static str, Variant<'static>); 10] {
     [
         ("User", user.to_string().into()),
-        // Of the same kind, systemd would have errors follow the output, wherever that leads.
+        // If both streams had the same type, systemd would send standard error to the standard
+        // output's descriptor.
         ("StandardOutput", "null".into()),
         ("StandardError", "journal".into()),
         ("NoNewPrivileges", true.into()),
@@ -190,7 +192,7 @@ fn fence(user: u32) -> [(&'static str, Variant<'static>); 10] {
     ]
 }
 
-/// A unit, as systemd shows it.
+/// A handle for polling and removing a transient unit.
 struct Unit<'a> {
     name: &'a str,
     bus: &'a Connection,
@@ -207,22 +209,24 @@ impl<'a> Unit<'a> {
         move |source| transient::failed(what, unit, source).into()
     }
 
-    async fn look(&self) -> std::result::Result<LookProxy<'a>, OneshotError> {
-        // The object is there, whether or not there is such a unit.
+    async fn look(&self) -> std::result::Result<PropertiesProxy<'a>, OneshotError> {
+        // `LoadUnit` returns an object path even if the unit does not exist.
         let path: OwnedObjectPath =
             self.manager.load_unit(self.name).await.map_err(self.failed("show"))?;
-        let proxy = LookProxy::builder(self.bus).path(path).build().await;
+        let proxy = PropertiesProxy::builder(self.bus).path(path).build().await;
         proxy.map_err(self.failed("show"))
     }
 
-    /// `active`, `failed` or `inactive` when nothing of it runs, or is going to.
+    /// Returns the unit's state (`active`, `failed` or `inactive`) once it has finished, or `None`
+    /// while it is running or queued.
     async fn rest(
         &self,
-        look: &LookProxy<'_>,
+        look: &PropertiesProxy<'_>,
     ) -> std::result::Result<Option<String>, OneshotError> {
         let get = async |property| look.get("org.freedesktop.systemd1.Unit", property).await;
         let read = async {
-            // The job first: it lasts until the state is the last one.
+            // Read the job before the state: the job exists until the unit has reached its final
+            // state.
             let (job, _): (u32, OwnedObjectPath) = get("Job").await?.try_into()?;
             let state: String = get("ActiveState").await?.try_into()?;
             zbus::Result::Ok((job == 0).then_some(state))
@@ -231,12 +235,12 @@ impl<'a> Unit<'a> {
         Ok(rest.filter(|state| matches!(&**state, "active" | "failed" | "inactive")))
     }
 
-    /// How it ended; none while it runs.
+    /// Returns how the unit ended, or `None` while it is running.
     async fn result(&self) -> std::result::Result<Option<Result>, OneshotError> {
         let look = self.look().await?;
         let Some(state) = self.rest(&look).await? else { return Ok(None) };
         if state == "inactive" {
-            // It was stopped, and is not there any more to be asked.
+            // The unit was stopped and unloaded, so its result can no longer be read.
             let word = "stopped".to_owned();
             return Ok(Some(Result { word, status: 0, signal: None }));
         }
@@ -253,7 +257,7 @@ impl<'a> Unit<'a> {
         Ok(Some(Result { word, status, signal }))
     }
 
-    /// Clears away what is left of an earlier run, unless it still runs.
+    /// Removes the unit of an earlier run, unless it is still running.
     async fn clear_if_ended(&self) -> std::result::Result<(), OneshotError> {
         if self.rest(&self.look().await?).await?.is_some() {
             self.clear().await;
@@ -261,14 +265,15 @@ impl<'a> Unit<'a> {
         Ok(())
     }
 
-    /// Ends what it has started, and has systemd forget it. Refused where there is nothing to do.
+    /// Stops the unit's remaining processes, and makes systemd unload it. Errors are ignored,
+    /// because systemd returns one when there is nothing to do.
     async fn clear(&self) {
         let _ = self.manager.stop_unit(self.name, "replace").await;
         let _ = self.manager.reset_failed_unit(self.name).await;
     }
 }
 
-/// Looks that become rarer, until a deadline.
+/// Paces the polling of a unit with exponential back-off, until a deadline.
 struct Looks {
     deadline: Instant,
     pause: Duration,

@@ -1,4 +1,5 @@
-//! Our own program in a unit of its own, without the fences of the service, which may write to no slot.
+//! Runs a subcommand of the executor in a separate transient unit. This is for work that the
+//! executor's own sandbox forbids, such as writing to an image slot.
 
 use std::{io, os::fd::OwnedFd, time::Duration};
 
@@ -10,32 +11,30 @@ use crate::{
     scripts::{self, Ended, Order},
 };
 
-/// The unit did not run to an end that could be seen.
+/// The executor's subcommand could not be run, or its result could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum OwnUnitError {
-    /// Our own program.
-    #[error("our own program is not to be found")]
+    #[error("cannot find the executor's own executable")]
     Program(#[source] io::Error),
-    /// The unit.
     #[error(transparent)]
     Unit(#[from] OneshotError),
 }
 
-/// What it is to do.
+/// A subcommand of `lockkeeper-executor` to run in its own transient unit.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnUnit<'a> {
-    /// Whoever does it a second time meets the unit.
+    /// The unit name. A second run with the same name waits for the first to end.
     pub unit: &'a str,
-    /// For people.
+    /// The unit's `Description=`.
     pub description: &'a str,
     /// Arguments of `lockkeeper-executor`.
     pub arguments: &'a [&'a str],
-    /// So long it may take.
+    /// The unit is stopped after this long.
     pub limit: Duration,
 }
 
 impl OwnUnit<'_> {
-    /// Has it done, with something open to read, if it reads anything.
+    /// Runs the subcommand to completion, with `input` as its standard input if given.
     pub async fn run(
         self,
         bus: &Connection,

@@ -1,4 +1,5 @@
-//! The few members of systemd's and logind's D-Bus interfaces that lockkeeper uses.
+//! D-Bus proxies for the methods and properties of systemd and its companion services that
+//! lockkeeper uses.
 
 use std::collections::HashMap;
 
@@ -12,7 +13,7 @@ pub(crate) type UnitRow =
 /// One row of `ListInhibitors`: what, who, why, mode, user id, process id.
 pub(crate) type InhibitorRow = (String, String, String, String, u32, u32);
 
-/// `org.freedesktop.systemd1(5)`, the manager.
+/// systemd's manager interface, see `org.freedesktop.systemd1(5)`.
 #[zbus::proxy(
     interface = "org.freedesktop.systemd1.Manager",
     default_service = "org.freedesktop.systemd1",
@@ -53,13 +54,13 @@ pub(crate) trait Manager {
     fn finish_timestamp(&self) -> zbus::Result<u64>;
 }
 
-/// All properties of an object at once: one consistent look, and never a cached one. systemd takes
-/// the empty interface name for "all interfaces".
+/// Reads the properties of a D-Bus object without caching. `GetAll` returns a consistent snapshot,
+/// and systemd treats an empty interface name as "all interfaces".
 #[zbus::proxy(
     interface = "org.freedesktop.DBus.Properties",
     default_service = "org.freedesktop.systemd1"
 )]
-pub trait Look {
+pub trait Properties {
     fn get(&self, interface_name: &str, property: &str) -> zbus::Result<OwnedVariant>;
     fn get_all(&self, interface_name: &str) -> zbus::Result<HashMap<String, OwnedVariant>>;
 }
@@ -70,7 +71,7 @@ pub(crate) type SessionRow = (String, u32, String, String, OwnedObjectPath);
 /// One row of `ListUsers`: user id, user name, object path.
 pub(crate) type UserRow = (u32, String, OwnedObjectPath);
 
-/// `org.freedesktop.login1(5)`, the manager.
+/// logind's manager interface, see `org.freedesktop.login1(5)`.
 #[zbus::proxy(
     interface = "org.freedesktop.login1.Manager",
     default_service = "org.freedesktop.login1",
@@ -86,17 +87,17 @@ pub trait Login {
     fn preparing_for_shutdown(&self) -> zbus::Result<bool>;
 }
 
-/// The bus itself.
+/// The interface of the D-Bus daemon itself.
 #[zbus::proxy(
     interface = "org.freedesktop.DBus",
     default_service = "org.freedesktop.DBus",
     default_path = "/org/freedesktop/DBus"
 )]
-pub(crate) trait Names {
+pub(crate) trait BusDaemon {
     fn name_has_owner(&self, name: &str) -> zbus::Result<bool>;
 }
 
-/// `org.freedesktop.timedate1(5)`.
+/// timedated's interface, see `org.freedesktop.timedate1(5)`.
 #[zbus::proxy(
     interface = "org.freedesktop.timedate1",
     default_service = "org.freedesktop.timedate1",
@@ -107,10 +108,10 @@ pub(crate) trait Timedate {
     fn ntp_synchronized(&self) -> zbus::Result<bool>;
 }
 
-/// One row of `ListMachines`: name, class, what runs it, object path.
+/// One row of `ListMachines`: name, class, the service that registered the machine, object path.
 pub(crate) type MachineRow = (String, String, String, OwnedObjectPath);
 
-/// `org.freedesktop.machine1(5)`, the manager.
+/// machined's manager interface, see `org.freedesktop.machine1(5)`.
 #[zbus::proxy(
     interface = "org.freedesktop.machine1.Manager",
     default_service = "org.freedesktop.machine1",

@@ -1,7 +1,7 @@
-//! What labels of containers and files of units say about restoring them.
+//! Parses a workload's restore policy from its container labels or unit files.
 //!
-//! A unit's section `[X-Lockkeeper]` is ours alone: systemd passes over sections that begin with
-//! `X-`, and Quadlet hands them on to the unit it makes.
+//! Unit files use the section `[X-Lockkeeper]`. systemd ignores sections whose name starts with
+//! `X-`, and Quadlet copies them into the units that it generates.
 
 use std::{
     collections::HashMap,
@@ -19,18 +19,16 @@ use lockkeeper_core::workloads::{
 };
 use rustix::process::geteuid;
 
-/// What our labels begin with.
 const LABELS: &str = "lockkeeper.";
-/// Labels of ours that are looked at; there are two.
+/// At most this many `lockkeeper.` labels of a container are parsed. Only two are valid.
 const MOST_LABELS: usize = 16;
-/// No time limit is a longer text.
+/// Length limit for the text of a health timeout.
 const LONGEST_LIMIT: usize = 64;
-/// Our section of a unit file.
+/// The unit file section that holds lockkeeper's settings.
 const SECTION: &str = "[X-Lockkeeper]";
-/// No unit file is longer.
 const LONGEST: u64 = 1 << 20;
 
-/// What a container's labels say.
+/// Parses the restore policy from a container's labels.
 #[must_use]
 pub fn of_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
@@ -44,24 +42,24 @@ pub fn of_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> Res
             }
             _ => restore_policy
                 .doubts
-                .push(format!("{container}: the label {} means nothing", shown(key))),
+                .push(format!("{container}: unknown label {}", shown(key))),
         }
     }
     restore_policy
 }
 
-/// What a unit's files say, the later ones the last word. A file that others than root could have
-/// written says nothing.
+/// Parses the restore policy from a unit's files, where later files override earlier ones. A file
+/// that is writable by anyone but root is skipped with a warning.
 #[must_use]
 pub(crate) fn of_unit(unit: &Unit) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
     for file in &unit.settings {
         match read(Path::new(file)) {
             Ok(text) => take(&mut restore_policy, &unit.name, &text),
-            // It may have been removed since it was loaded.
+            // The file may have been removed since systemd loaded it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                restore_policy.doubts.push(format!("{}: {file} is not read: {error}", unit.name));
+                restore_policy.doubts.push(format!("{}: ignoring {file}: {error}", unit.name));
             }
         }
     }
@@ -72,24 +70,26 @@ fn read(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let meta = file.metadata()?;
     if !meta.is_file() || meta.len() > LONGEST {
-        // A mask is a link to /dev/null.
+        // A masked unit is a symlink to /dev/null.
         return if meta.is_file() {
             Err(io::ErrorKind::FileTooLarge.into())
         } else {
             Ok(String::new())
         };
     }
-    // A user's own units are judged with that user's rights.
+    // A user's own units are read by a process running as that user, so also trust files owned by
+    // the effective user.
     let trusted = meta.uid() == 0 || meta.uid() == geteuid().as_raw();
     if !trusted || meta.mode() & 0o022 != 0 {
-        return Err(io::Error::other("it is not root's alone to write"));
+        return Err(io::Error::other("it is writable by users other than root"));
     }
     let mut text = Vec::new();
     file.take(LONGEST).read_to_end(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Takes what one file says in our section. An empty value takes back what was said before.
+/// Applies the `[X-Lockkeeper]` section of one unit file to `restore_policy`. An empty value resets
+/// the setting.
 fn take(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
     let mut ours = false;
     for line in text.lines().map(str::trim) {
@@ -108,7 +108,7 @@ fn take(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
                 restore_policy.take_health_timeout(unit, "HealthTimeout", value, limit(value));
             }
             (key, _) => {
-                restore_policy.doubts.push(format!("{unit}: {key}= means nothing in {SECTION}"));
+                restore_policy.doubts.push(format!("{unit}: unknown key {key}= in {SECTION}"));
             }
         }
     }
@@ -119,7 +119,7 @@ fn is_comment(line: &str) -> bool {
 }
 
 fn limit(value: &str) -> Result<Duration, DurationError> {
-    // No error repeats what it is about at any length.
+    // Reject long values first, because parse errors quote their input.
     if value.len() > LONGEST_LIMIT { Err(DurationError::TooLong) } else { duration::parse(value) }
 }
 
@@ -153,7 +153,7 @@ mod tests {
             wrong.doubts,
             [
                 "container db (docker): lockkeeper.health-timeout=90 has no unit after 90: it counts as not set",
-                "container db (docker): the label lockkeeper.restor means nothing",
+                "container db (docker): unknown label lockkeeper.restor",
             ]
         );
     }
@@ -189,7 +189,7 @@ mod tests {
             "[X-Lockkeeper]\nRestore=\nHealthTimeout=\nRestart=no\n",
         );
         assert_eq!((restore_policy.restore, restore_policy.health_timeout), (None, None));
-        assert_eq!(restore_policy.doubts, ["a.service: Restart= means nothing in [X-Lockkeeper]"]);
+        assert_eq!(restore_policy.doubts, ["a.service: unknown key Restart= in [X-Lockkeeper]"]);
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
         let restore_policy = of_unit(&unit);
         assert_eq!(restore_policy.restore(), Restore::Required);
         assert!(
-            restore_policy.doubts[0].ends_with("it is not root's alone to write"),
+            restore_policy.doubts[0].ends_with("it is writable by users other than root"),
             "{restore_policy:?}"
         );
         mode(0o644);

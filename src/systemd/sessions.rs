@@ -1,4 +1,4 @@
-//! Who is logged in, as logind knows it, and telling them something.
+//! Lists the logged-in users through logind, and writes warnings to their terminals.
 
 use std::{
     fs::OpenOptions,
@@ -13,19 +13,18 @@ use zbus::OwnedObjectPath;
 
 use super::{Systemd, SystemdError, failed, says, units::Look};
 
-/// A session of a person.
+/// The login session of a human user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Whose.
     pub user: String,
-    /// `pts/3`; empty for a graphical one.
+    /// The terminal, such as `pts/3`. Empty for a graphical session.
     pub tty: String,
-    /// Where from; empty for a local one.
+    /// The remote host. Empty for a local session.
     pub host: String,
 }
 
 impl Session {
-    /// `anna is logged in (pts/3, from 192.0.2.7)`
+    /// Describes the session, for example `anna is logged in (pts/3, from 192.0.2.7)`.
     #[must_use]
     pub fn sentence(&self) -> String {
         let from = format!("from {}", self.host);
@@ -37,7 +36,8 @@ impl Session {
         format!("{} is logged in ({})", self.user, parts.join(", "))
     }
 
-    /// The terminal to write to. Only a pseudo terminal: of any other name nobody knows what it is.
+    /// Returns the device to write warnings to. Only pseudo terminals are accepted, because any
+    /// other name could be an arbitrary device.
     fn terminal(&self) -> Option<PathBuf> {
         let number = self.tty.strip_prefix("pts/")?;
         let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
@@ -46,7 +46,7 @@ impl Session {
 }
 
 impl Systemd {
-    /// Is anybody logged in? Any user may ask.
+    /// Checks whether any user is logged in. Needs no privileges.
     pub async fn logged_in(&self) -> Evidence {
         match self.sessions().await {
             Ok(sessions) if sessions.is_empty() => Evidence::No,
@@ -57,8 +57,8 @@ impl Systemd {
         }
     }
 
-    /// The sessions of people (org.freedesktop.login1(5)): not those of greeters, of the users'
-    /// service managers or of jobs, and none that is being closed.
+    /// Returns the sessions of human users (org.freedesktop.login1(5)). Skips the sessions of
+    /// greeters, user service managers and background jobs, and any that are closing.
     pub async fn sessions(&self) -> Result<Vec<Session>, SystemdError> {
         let rows = match self.login().await?.list_sessions().await {
             Err(_) if self.is_without_logind().await => Vec::new(),
@@ -68,7 +68,7 @@ impl Systemd {
         for (id, _, user, _, path) in rows {
             match self.session(&path).await {
                 Ok(look) => sessions.extend(session(user, &look)),
-                // It ended since.
+                // The session has ended since the list was read.
                 Err(error) if says(&error, "UnknownObject") => {}
                 Err(error) => return Err(failed(format!("reading session {id}"))(error)),
             }
@@ -84,7 +84,8 @@ impl Systemd {
 
 fn session(user: String, look: &Look) -> Option<Session> {
     let text = |name: &str| look.get::<String>(name);
-    // `user`, `user-early`, `user-incomplete`, `user-light`; one without a class may be anything.
+    // The classes of human users are `user`, `user-early`, `user-incomplete` and `user-light`. A
+    // session without a class might be one too.
     let class = text("Class");
     let is_person = class.is_empty() || class.starts_with("user");
     (is_person && text("State") != "closing").then(|| Session {
@@ -94,10 +95,10 @@ fn session(user: String, look: &Look) -> Option<Session> {
     })
 }
 
-/// Writes to the terminal of each session; one that cannot be written to is skipped.
+/// Writes `text` to the terminal of each session, skipping terminals that cannot be written to.
 pub fn tell(sessions: &[Session], text: &str) {
     for terminal in sessions.iter().filter_map(Session::terminal) {
-        // A terminal that is held up must not hold us up.
+        // Use non-blocking writes, so that a stalled terminal cannot block us.
         let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
         let flags = flags.bits().cast_signed();
         let open = OpenOptions::new().write(true).custom_flags(flags).open(&terminal);

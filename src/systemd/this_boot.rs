@@ -1,4 +1,5 @@
-//! The current boot, including soft-reboots, which only systemd counts.
+//! Identifies the current boot. The id includes the number of soft-reboots, which only systemd
+//! counts.
 
 use lockkeeper_core::{reboot::reboot_kind, time::BootId};
 use lockkeeper_host::boot::{BootIdError, boot_id};
@@ -7,26 +8,27 @@ use super::{Systemd, SystemdError, failed};
 
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 
-/// Which boot this is cannot be determined.
+/// The current boot could not be identified.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
-    /// The kernel's part.
+    /// The kernel's boot id could not be read.
     #[error(transparent)]
     Kernel(#[from] BootIdError),
-    /// How often userspace has restarted.
+    /// The number of soft-reboots could not be read from systemd.
     #[error(transparent)]
     SoftReboots(#[from] SystemdError),
 }
 
 impl Systemd {
-    /// The boot we are in: another one after a soft-reboot, too, though the kernel's id stays.
+    /// Returns an id for the current boot. Unlike the kernel's boot id, it also changes with a
+    /// soft-reboot.
     pub async fn this_boot(&self) -> Result<BootId, BootError> {
         let kernel = boot_id()?;
         Ok(reboot_kind::boot(&kernel, self.soft_reboots().await?.unwrap_or_default()))
     }
 
-    /// How many soft-reboots have followed the boot of the kernel; `None` where systemd does not count
-    /// them (before 256).
+    /// Returns the number of soft-reboots since the kernel booted, or `None` if systemd does not
+    /// count them (before version 256).
     pub async fn soft_reboots(&self) -> Result<Option<u64>, SystemdError> {
         let call = || failed("reading SoftRebootsCount");
         let look = self.object("org.freedesktop.systemd1", "/org/freedesktop/systemd1").await;

@@ -1,15 +1,16 @@
-//! timedated: whether the clock is synchronised.
+//! Asks timedated whether the system clock is synchronised.
 
 use zbus::proxy::CacheProperties;
 
 use super::{Systemd, SystemdError, failed, proxies::TimedateProxy};
 
 impl Systemd {
-    /// Whether something keeps this machine's clock right (the kernel's view, whatever program does
-    /// it). Any user may ask.
+    /// Returns whether the kernel considers the clock synchronised, whichever program keeps it so.
+    /// Needs no privileges.
     pub async fn clock_synchronised(&self) -> Result<bool, SystemdError> {
         let timedate = TimedateProxy::builder(&self.bus)
-            // A cache asks for all properties, and some of them need more than the kernel.
+            // Caching would fetch all properties, and some of those need more than a query to the
+            // kernel.
             .cache_properties(CacheProperties::No)
             .build()
             .await

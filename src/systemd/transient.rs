@@ -1,4 +1,5 @@
-//! Named transient services: work that outlives us, and that a second start attaches to.
+//! Starts named transient services for work that must outlive the caller, such as a package
+//! transaction. A second start with the same name attaches to the existing unit.
 
 use std::path::Path;
 
@@ -6,51 +7,51 @@ use zbus::{Connection, Variant};
 
 use super::proxies::ManagerProxy;
 
-/// How long stopping may take: as long as a package transaction may.
+/// The unit's stop timeout, long enough for a package transaction to finish.
 const STOP_USEC: u64 = 30 * 60 * 1_000_000;
 
-/// systemd did not do what it was asked.
+/// A request to systemd about a transient unit failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransientError {
-    /// It could not be reached, or said no.
-    #[error("systemd does not {what} {unit}")]
+    /// systemd could not be reached, or returned an error.
+    #[error("systemd cannot {what} {unit}")]
     Systemd {
-        /// `start`, `run`, `show`.
+        /// The operation that failed: `start`, `run` or `show`.
         what: &'static str,
-        /// Which unit.
         unit: String,
-        /// What it, or the bus, said.
         source: zbus::Error,
     },
 }
 
-/// Where a unit stands.
+/// The state of a transient unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnitState {
-    /// systemd does not know it.
+    /// systemd does not know the unit.
     Gone,
-    /// Its main process runs, or is being started or stopped, or its start is queued.
+    /// The unit's main process is running, starting or stopping, or its start job is queued.
     Running,
-    /// It has ended, and is still known: processes it started may be left.
+    /// The main process has exited, but the unit is still loaded. Its child processes may still be
+    /// running.
     Ended,
 }
 
-/// What a start came to.
+/// The result of starting a transient unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Started {
-    /// It has been started.
+    /// A new unit was started.
     New,
-    /// A unit of that name is there already.
+    /// A unit with that name already exists.
     AlreadyThere,
 }
 
 /// Starts `program arguments…` as the one-shot service `name`.
 ///
-/// - Stopping it (a shutdown, too) signals its main process only and waits half an hour: the program
-///   decides when it is safe to end.
-/// - It has the host's network, as by hand: maintainer scripts may set kernel parameters, talk to local
-///   services, and fetch what their package does not have in it.
-/// - It is forgotten as soon as it has ended and none of its processes is left.
+/// - Stopping the unit, also at shutdown, signals only its main process and waits half an hour, so
+///   the program decides when it is safe to exit.
+/// - The unit uses the host's network, like a manual installation: maintainer scripts may set
+///   kernel parameters, talk to local services, and download files that their package does not
+///   contain.
+/// - systemd unloads the unit as soon as it has ended and none of its processes is left.
 pub async fn start(
     bus: &Connection,
     name: &str,
@@ -70,7 +71,8 @@ pub async fn start(
     }
 }
 
-/// Where a unit stands now. A failed one is told to go, so that it can be started again.
+/// Returns the current state of a transient unit. A failed unit is reset, so that it can be started
+/// again.
 pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientError> {
     let manager = manager(bus, "show", name).await?;
     let rows = manager.list_units_by_patterns(&[], &[name]).await;
@@ -78,7 +80,7 @@ pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientE
     let Some(row) = rows.first() else { return Ok(UnitState::Gone) };
     let state = unit_state(&row.3, row.7);
     if state == UnitState::Ended {
-        // Refused when it has not failed, or is gone by now; that is fine, too.
+        // Ignore errors: the unit may not have failed, or may be gone by now.
         let _ = manager.reset_failed_unit(name).await;
     }
     Ok(state)
@@ -104,7 +106,8 @@ pub(super) fn failed(what: &'static str, unit: &str, source: zbus::Error) -> Tra
     TransientError::Systemd { what, unit: unit.to_owned(), source }
 }
 
-/// A command of a unit. systemd has a meaning for a dollar sign in an argument: written twice, it is one.
+/// Builds an `ExecStart` property. Dollar signs in arguments are doubled, because systemd would
+/// expand them as variables.
 pub(super) fn command<'a>(program: &'a str, arguments: &[&str]) -> Variant<'a> {
     let arguments = arguments.iter().map(|word| word.replace('$', "$$"));
     let argv: Vec<String> = std::iter::once(program.to_owned()).chain(arguments).collect();
@@ -122,13 +125,13 @@ fn properties<'a>(
         ("ExecStart", command(program, arguments)),
         ("KillMode", "process".into()),
         ("TimeoutStopUSec", STOP_USEC.into()),
-        // A process of the transaction that ran out of memory must not take the rest with it.
+        // An out-of-memory kill of one process must not stop the rest of the transaction.
         ("OOMPolicy", "continue".into()),
         ("CollectMode", "inactive-or-failed".into()),
     ]
 }
 
-/// The properties with their D-Bus types.
+/// Returns each property's name and D-Bus type signature.
 #[cfg(test)]
 pub(super) fn types(properties: Vec<(&'static str, Variant<'_>)>) -> Vec<(&'static str, String)> {
     let typed = |(name, value): (_, Variant<'_>)| (name, value.value_signature().to_string());

@@ -1,4 +1,5 @@
-//! Reading units: lists, and one unit's properties in one call.
+//! Lists units and reads their properties, for recording and verifying workloads and for deciding
+//! which services can be restarted.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,11 +21,11 @@ use zbus::{OwnedObjectPath, OwnedVariant, proxy::CacheProperties};
 use super::{Systemd, SystemdError, failed, proxies::ManagerProxy};
 use crate::restore_policies;
 
-/// Kinds of units that may carry a workload.
+/// The unit types that may be workloads.
 const RECORDED: [&str; 6] = ["*.service", "*.timer", "*.socket", "*.path", "*.mount", "*.target"];
-/// The interface that all types of units have.
+/// The D-Bus interface that all unit types implement.
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
-/// systemd takes the empty name for all interfaces of a unit.
+/// systemd treats an empty interface name as "all interfaces of the unit".
 const ALL_INTERFACES: &str = "";
 
 impl Systemd {
@@ -36,12 +37,13 @@ impl Systemd {
             .map_err(failed("the connection to systemd"))
     }
 
-    /// `starting`, `running`, `degraded`, …: how far the boot has come.
+    /// Returns systemd's overall state: `starting`, `running`, `degraded`, …
     pub async fn state(&self) -> Result<String, SystemdError> {
         self.manager().await?.system_state().await.map_err(failed("reading SystemState"))
     }
 
-    /// Names of the loaded units in one of `states` that match one of `patterns` (all when empty).
+    /// Returns the names of the loaded units that are in one of `states` and match one of
+    /// `patterns`. An empty list matches everything.
     pub async fn names(
         &self,
         states: &[&str],
@@ -51,13 +53,15 @@ impl Systemd {
         Ok(rows.map_err(failed("ListUnitsByPatterns"))?.into_iter().map(|row| row.0).collect())
     }
 
-    /// Does a unit that matches one of `patterns` run, or stand between two states? Any user may ask.
+    /// Checks whether any unit that matches `patterns` is running, starting, reloading or stopping.
+    /// Needs no privileges.
     pub async fn busy(&self, patterns: &[String]) -> Evidence {
         let patterns: Vec<&str> = patterns.iter().map(String::as_str).collect();
         if patterns.is_empty() {
             return Evidence::No;
         }
-        // Active ones that have ended (`exited`, `elapsed`) or that wait for something are not at work.
+        // Active units that have finished (`exited`, `elapsed`) or are only waiting do not count as
+        // busy.
         let states = ["running", "activating", "reloading", "deactivating"];
         match self.names(&states, &patterns).await {
             Ok(names) if names.is_empty() => Evidence::No,
@@ -69,21 +73,24 @@ impl Systemd {
         }
     }
 
-    /// One unit as it is now; one that does not exist has `load` "not-found".
+    /// Reads the current state of one unit. A unit that does not exist has `load` set to
+    /// "not-found".
     pub async fn unit(&self, name: &str) -> Result<Unit, SystemdError> {
-        // Other types need properties of their own interface. A `Get` for each costs the bus about as much as it
-        // saves systemd, and the values would be from different moments.
+        // Unit types other than targets also need properties from their own interface. A separate
+        // `Get` for each would cost the bus about as much as it saves systemd, and the values would
+        // be from different moments.
         let interface =
             if name.rsplit('.').next() == Some("target") { UNIT } else { ALL_INTERFACES };
         Ok(unit(name, &self.properties(name, interface).await?))
     }
 
-    /// Names of the units that `name` cannot do without.
+    /// Returns the units that `name` lists in `Requires=`.
     pub async fn required(&self, name: &str) -> Result<Vec<String>, SystemdError> {
         Ok(self.common_properties(name).await?.get("Requires"))
     }
 
-    /// The properties that all types of units have. For the rest, systemd reads a dozen files of the kernel's.
+    /// Reads only the properties that all unit types share. For the others, systemd has to read a
+    /// dozen kernel files.
     pub(super) async fn common_properties(&self, name: &str) -> Result<Look, SystemdError> {
         self.properties(name, UNIT).await
     }
@@ -100,7 +107,7 @@ impl Systemd {
         Ok(Look(all))
     }
 
-    /// Each of `names` as it is now, by name.
+    /// Reads the current state of each unit in `names`.
     pub async fn units(&self, names: &[String]) -> Result<Units, SystemdError> {
         let mut units = Units::new();
         for name in names {
@@ -109,12 +116,13 @@ impl Systemd {
         Ok(units)
     }
 
-    /// Every active unit that may carry a workload, every failing one, and what is on its way up or down.
+    /// Returns the active units that may be workloads, the failing units, and the units that are
+    /// starting or stopping.
     pub async fn workloads(&self) -> Result<Units, SystemdError> {
         let names = self.names(&["active"], &RECORDED).await?;
         let mut units = self.units(&names).await?;
         units.extend(self.under_way().await?);
-        // A name that the bus cannot start a service by says nothing about who did.
+        // A bus name only suggests that D-Bus started the service if the name is activatable.
         let activatable = self.activatable().await;
         for unit in units.values_mut().filter(|unit| !activatable(&unit.bus_name)) {
             unit.bus_name.clear();
@@ -126,7 +134,8 @@ impl Systemd {
         Ok(units)
     }
 
-    /// Whether the bus starts somebody for a name. Where it does not say, it may for each.
+    /// Returns a predicate for whether a bus name is D-Bus activatable. If the bus cannot list
+    /// those names, every name counts as activatable.
     async fn activatable(&self) -> impl Fn(&str) -> bool + use<> {
         let names = async {
             let bus = zbus::fdo::DBusProxy::new(&self.bus).await.ok()?;
@@ -137,17 +146,18 @@ impl Systemd {
         move |name| names.as_ref().is_none_or(|names| names.iter().any(|known| known == name))
     }
 
-    /// Every service that systemd has loaded, whether it runs or not.
+    /// Returns every service that systemd has loaded, running or not.
     pub async fn services(&self) -> Result<Units, SystemdError> {
         let names = self.names(&[], &["*.service"]).await?;
         self.units(&names).await
     }
 
-    /// What tells what a boot pulls in: every active unit that may carry a workload, with its restore policy, every
-    /// target, and the machines that no service runs.
+    /// Collects the data needed to predict what the next boot will start: the workload units with
+    /// their restore policies, all targets, and the guest machines that no service runs.
     pub async fn boot(&self) -> Result<Boot, SystemdError> {
         let mut units = self.workloads().await?;
-        // While the machine still boots, what pulls the others in is not active yet.
+        // While the machine is still booting, the targets that pull in other units are not active
+        // yet.
         let mut targets = self.names(&[], &["*.target"]).await?;
         targets.retain(|name| !units.contains_key(name));
         units.extend(self.units(&targets).await?);
@@ -156,7 +166,7 @@ impl Systemd {
             units.insert(restart.name.clone(), restart);
         }
         let default = self.common_properties("default.target").await?.get("Id");
-        // machined is the system's.
+        // machined only runs on the system bus.
         let machines = match self.runtime() {
             None => self.machines_by_hand().await?,
             Some(_) => Vec::new(),
@@ -165,13 +175,14 @@ impl Systemd {
         Ok(Boot { units, default, machines, ready, root: None, root_lingers: false })
     }
 
-    /// Services that are loaded and do not run.
+    /// Returns the services that are loaded but inactive.
     pub async fn stopped_services(&self) -> Result<Units, SystemdError> {
         let names = self.names(&["inactive"], &["*.service"]).await?;
         self.units(&names).await
     }
 
-    /// Every unit that has failed or waits for its automatic restart, but for those nobody judges.
+    /// Returns the units that have failed or are waiting for an automatic restart, except those
+    /// that health verification ignores.
     pub async fn failing(&self) -> Result<Units, SystemdError> {
         let names = self.names(&["failed", "auto-restart", "auto-restart-queued"], &[]).await?;
         let mut units = self.units(&names).await?;
@@ -182,22 +193,24 @@ impl Systemd {
         Ok(units)
     }
 
-    /// Every service and mount that is on its way up or down.
+    /// Returns the services and mounts that are starting, reloading or stopping.
     pub async fn under_way(&self) -> Result<Units, SystemdError> {
         let states = ["activating", "reloading", "refreshing", "deactivating"];
         let names = self.names(&states, &["*.service", "*.mount"]).await?;
         self.units(&names).await
     }
 
-    /// What decides whether each of `names` can be restarted, by name; without those that systemd says
-    /// nothing of.
+    /// Reads the properties that decide whether each unit in `names` can be restarted. Units that
+    /// systemd does not know are omitted.
     pub async fn facts(&self, names: &[String]) -> Result<BTreeMap<String, Facts>, SystemdError> {
-        // All at once: waiting for each answer in turn takes longer than systemd does.
+        // Send all queries at once, because sequential round trips take longer than systemd's own
+        // work.
         let all = try_join_all(names.iter().map(|name| self.facts_if_known(name))).await?;
         Ok(all.into_iter().flatten().collect())
     }
 
-    /// One unit may be gone by now; that must not hide the others.
+    /// Returns `None` for a unit that has disappeared, so that one missing unit does not fail the
+    /// whole query.
     async fn facts_if_known(&self, name: &str) -> Result<Option<(String, Facts)>, SystemdError> {
         match self.facts_of(name).await {
             Err(SystemdError::Call { call, source: zbus::Error::MethodError(error, ..) })
@@ -215,7 +228,7 @@ impl Systemd {
         let path = path.map_err(failed(format!("LoadUnit {name}")))?;
         let proxy = self.object("org.freedesktop.systemd1", path).await;
         let proxy = proxy.map_err(failed(format!("the path of {name}")))?;
-        // Not everything: for the rest systemd reads a dozen files of the kernel's.
+        // Skip the other service properties, for which systemd would read a dozen kernel files.
         let unit = proxy.get_all(UNIT).await;
         let mut all = unit.map_err(failed(format!("GetAll of {name}")))?;
         for property in ["Type", "StandardInput"] {
@@ -228,13 +241,14 @@ impl Systemd {
         Ok((name.to_owned(), facts(&Look(all))))
     }
 
-    /// How often systemd has restarted each running service by itself, but for those nobody judges. What has never
-    /// been is left out.
+    /// Returns how often systemd has automatically restarted each running service. Omits services
+    /// that were never restarted, and those that health verification ignores.
     pub async fn restarts(&self) -> Result<Restarts, SystemdError> {
         let states = ["active", "reloading", "refreshing"];
         let rows = self.manager().await?.list_units_by_patterns(&states, &["*.service"]).await;
         let rows = rows.map_err(failed("ListUnitsByPatterns"))?;
-        // One number of each: all there is to know of a service makes systemd read a dozen files of the kernel's.
+        // Read only `NRestarts` at first. Reading all properties of a service makes systemd read a
+        // dozen kernel files.
         let all = try_join_all(rows.into_iter().map(|row| self.restarted(row.0, row.6))).await?;
         let names: Vec<String> = all.into_iter().flatten().collect();
         let mut units = self.units(&names).await?;
@@ -242,7 +256,8 @@ impl Systemd {
         Ok(units.into_iter().map(|(name, unit)| (name, unit.restarts)).collect())
     }
 
-    /// Its name, if systemd has restarted this service; it may be gone by now.
+    /// Returns `name` if systemd has restarted that service, and `None` if it has not or the
+    /// service is gone.
     async fn restarted(
         &self,
         name: String,
@@ -258,20 +273,22 @@ impl Systemd {
     }
 }
 
-/// systemd's own errors, and those of a unit that has no object, or whose name is none.
+/// Returns whether a D-Bus error concerns one unit and not the connection: it comes from systemd
+/// itself, the unit has no object, or its name is invalid.
 fn is_about_the_unit(error: &str) -> bool {
     error.starts_with("org.freedesktop.systemd1.")
         || matches!(error.rsplit('.').next(), Some("UnknownObject" | "InvalidArgs"))
 }
 
-/// One command of a service: program, words, whether failure is ignored, and how it went last.
+/// One entry of a property such as `ExecStart`: program, arguments, whether failure is ignored, and
+/// details of the last run.
 type Command = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
 
-/// All properties of one object, as they were in one moment.
+/// A snapshot of all properties of one D-Bus object.
 pub(super) struct Look(pub(super) HashMap<String, OwnedVariant>);
 
 impl Look {
-    /// The property, or the type's empty value when this kind of object does not have it.
+    /// Returns the property, or the type's default value if the object does not have it.
     pub(super) fn get<T>(&self, property: &str) -> T
     where
         T: TryFrom<OwnedVariant> + Default,
@@ -280,20 +297,22 @@ impl Look {
         value.and_then(|value| T::try_from(value).ok()).unwrap_or_default()
     }
 
-    /// The words of the commands in these properties.
+    /// Returns the argument lists of all commands in the given `Exec…` properties.
     fn commands(&self, properties: &[&str]) -> Vec<Vec<String>> {
         let all = properties.iter().flat_map(|property| self.get::<Vec<Command>>(property));
         all.map(|command| command.1).collect()
     }
 
-    /// When the present state, or the way to it, began.
+    /// Returns when the unit entered its current state or, if it is activating, when it began to
+    /// start.
     fn since(&self) -> Option<Timestamp> {
         let starting = self.get::<String>("ActiveState") == "activating";
         let change = if starting { "InactiveExitTimestamp" } else { "StateChangeTimestamp" };
         moment(self.get(change))
     }
 
-    /// systemd makes a mount of fstab a requirement of the boot, unless it has `nofail`.
+    /// Returns whether the unit is an fstab mount with `nofail`. systemd makes every other fstab
+    /// mount a requirement of a `*-fs.target`.
     fn nofail(&self, name: &str, fragment: &str) -> bool {
         let required = self.get::<Vec<String>>("RequiredBy");
         name.rsplit('.').next() == Some("mount")
@@ -308,7 +327,7 @@ impl Look {
     }
 }
 
-/// What systemd tells in microseconds; zero stands for never.
+/// Converts a systemd timestamp in microseconds, where zero means "never".
 fn moment(micros: u64) -> Option<Timestamp> {
     let micros = i64::try_from(micros).ok().filter(|micros| *micros > 0)?;
     Timestamp::from_microsecond(micros).ok()
@@ -334,7 +353,8 @@ fn facts(look: &Look) -> Facts {
 fn unit(name: &str, look: &Look) -> Unit {
     let source: String = look.get("SourcePath");
     let fragment: String = look.get("FragmentPath");
-    // A mount of fstab has /etc/fstab for its source, one made by hand /proc/self/mountinfo.
+    // Use `SourcePath` only for services: for a mount it is /etc/fstab, or /proc/self/mountinfo if
+    // mounted manually.
     let generated = name.ends_with(".service") && !source.is_empty();
     let mut wanted_by = Vec::new();
     for property in ["WantedBy", "RequiredBy", "BoundBy", "UpheldBy"] {

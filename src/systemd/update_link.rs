@@ -1,4 +1,5 @@
-//! The link that makes the next boot one for updates: systemd.offline-updates(7).
+//! Manages the `/system-update` symlink, which makes the next boot install offline updates. See
+//! systemd.offline-updates(7).
 
 use std::{
     fs::{self, File},
@@ -7,27 +8,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where systemd looks for it, under the root; in `/etc` only a newer one than Debian 12's.
+/// The paths where systemd looks for the symlink, relative to the root. Only versions newer than
+/// Debian 12's check `/etc`.
 const PLACES: [&str; 2] = ["system-update", "etc/system-update"];
 
-/// Whose updates the next boot is for.
+/// Which program has scheduled an offline update for the next boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Whose {
-    /// Nobody's: it is an ordinary one.
+    /// There is no symlink, so the next boot is a normal one.
     Nobodys,
-    /// Ours.
+    /// lockkeeper has scheduled an offline update.
     Ours,
-    /// Another program's.
+    /// Another program has scheduled an offline update.
     Others {
-        /// What the link leads to, or where it is when it is no link.
+        /// The symlink's target, or the path itself if it is not a symlink.
         target: String,
     },
 }
 
-/// Whose updates is the next boot of the system in `root` for? Ours lie in `folder`.
-///
-/// # Errors
-/// When that cannot be seen.
+/// Returns which program has scheduled an offline update for the system under `root`. A symlink to
+/// `update_dir` is lockkeeper's.
 pub fn look(root: &Path, folder: &Path) -> io::Result<Whose> {
     let mut whose = Whose::Nobodys;
     for place in PLACES.map(|place| root.join(place)) {
@@ -40,7 +40,7 @@ pub fn look(root: &Path, folder: &Path) -> io::Result<Whose> {
     Ok(whose)
 }
 
-/// Where a link leads; to itself where it is something else.
+/// Returns the target of the symlink at `path`, or `path` itself if it exists but is not a symlink.
 fn read(place: &Path) -> io::Result<Option<PathBuf>> {
     match fs::read_link(place) {
         Ok(target) => Ok(Some(target)),
@@ -50,25 +50,21 @@ fn read(place: &Path) -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// Makes the next boot one for our updates, durably.
-///
-/// # Errors
-/// When it cannot be made, or is made for others.
+/// Creates the symlink durably, so that the next boot installs lockkeeper's update. Fails if
+/// another program has already scheduled one.
 pub fn make(root: &Path, folder: &Path) -> io::Result<()> {
     match look(root, folder)? {
         Whose::Ours => {}
         Whose::Nobodys => symlink(folder, root.join(PLACES[0]))?,
         Whose::Others { target } => {
-            return Err(io::Error::other(format!("it is for another program's updates: {target}")));
+            return Err(io::Error::other(format!("another program has already scheduled an offline update: {target}")));
         }
     }
     File::open(root)?.sync_all()
 }
 
-/// Makes the next boot an ordinary one again, durably. What others have made stays.
-///
-/// # Errors
-/// When it cannot be done.
+/// Removes lockkeeper's symlink durably, so that the next boot is a normal one. Another program's
+/// symlink is left alone.
 pub fn remove(root: &Path, folder: &Path) -> io::Result<()> {
     for place in PLACES.map(|place| root.join(place)) {
         if read(&place)?.is_some_and(|target| target == folder) {
@@ -111,7 +107,7 @@ mod tests {
             remove(root.path(), folder).unwrap();
             assert_eq!(look(root.path(), folder).unwrap(), others, "{place}");
         }
-        // systemd takes anything of that name for a link.
+        // systemd treats any file with that name like the symlink.
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("system-update"), "").unwrap();
         assert!(matches!(look(root.path(), folder).unwrap(), Whose::Others { .. }));

@@ -1,4 +1,5 @@
-//! Which programs a set of folders holds.
+//! Lists the scripts in a set of directories, applying overrides and masks, and checks that each is
+//! safe to run.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +9,7 @@ use std::{
 
 use lockkeeper_host::trust::{Untrusted, trusted};
 
-/// Endings of what package managers and editors leave beside a file.
+/// File name suffixes of the backup copies that package managers and editors leave behind.
 const LEFT_BEHIND: [&str; 12] = [
     "~",
     ".bak",
@@ -24,34 +25,34 @@ const LEFT_BEHIND: [&str; 12] = [
     ".ucf-old",
 ];
 
-/// Why an entry of a set may not be executed.
+/// Why an entry in a script directory must not be executed.
 #[derive(Debug, thiserror::Error)]
 pub enum Unrunnable {
-    /// The entry stands for a folder that cannot be listed.
-    #[error("the folder cannot be read: {0}")]
+    /// The entry is a placeholder for a directory that cannot be listed.
+    #[error("the directory cannot be read: {0}")]
     Folder(io::Error),
-    /// Its name cannot be part of a unit's name.
-    #[error("its name is not made of letters, digits, \".\", \"_\" and \"-\" alone")]
+    /// The script's name cannot be used in a unit name.
+    #[error("its name may only contain letters, digits, \".\", \"_\" and \"-\"")]
     Name,
     /// Root must not run the file.
     #[error(transparent)]
     Untrusted(#[from] Untrusted),
 }
 
-/// An entry of a set.
+/// A file found in a script directory.
 #[derive(Debug)]
 pub struct Found {
-    /// Its name.
     pub name: String,
-    /// Where it is.
+    /// The script's path, relative to the root directory.
     pub path: PathBuf,
-    /// What to execute, or why it may not be executed: a failure, since somebody put it there to be.
+    /// The program to execute, or why it must not be executed. An error counts as a failure of the
+    /// script, because an administrator put it there to be run.
     pub program: Result<PathBuf, Unrunnable>,
 }
 
-/// The programs in `folders` below `root`, the weakest folder first, sorted by name. Copies that editors
-/// and package managers leave, hidden files and `README` are no entries. A folder that cannot be read is
-/// an entry that cannot be executed.
+/// Returns the scripts in `dirs` under `root`, sorted by name. Later directories override earlier
+/// ones. Backup copies, hidden files and `README` are skipped. An unreadable directory is returned
+/// as an entry that cannot be executed.
 #[must_use]
 pub fn find(root: &Path, folders: &[PathBuf]) -> Vec<Found> {
     let mut found = BTreeMap::new();
@@ -94,7 +95,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names.into_iter().filter(|name| !is_beside(name)).collect())
 }
 
-/// Not meant to be executed.
+/// Returns whether a file is hidden, a backup copy or a README, and so not meant to be executed.
 fn is_beside(name: &str) -> bool {
     name.starts_with('.')
         || name.contains(".dpkg-")
@@ -102,7 +103,7 @@ fn is_beside(name: &str) -> bool {
         || LEFT_BEHIND.iter().any(|end| name.ends_with(end))
 }
 
-/// Fit for the name of a unit, too.
+/// Returns whether a script's name can be used as part of a unit name.
 fn is_sane(name: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     name.len() <= 100 && name.bytes().all(good)
@@ -117,7 +118,6 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
-    use crate::scripts::folders;
 
     fn put(root: &Path, path: &str, mode: u32) {
         let path = root.join(path);
@@ -129,7 +129,7 @@ mod tests {
     fn found(root: &Path) -> Vec<(String, Result<String, String>)> {
         let prefix = format!("{}/", root.display());
         let short = |text: String| text.replace(&prefix, "");
-        let all = find(root, &folders("health.d")).into_iter().map(|found| {
+        let all = find(root, &crate::scripts::folders("health.d")).into_iter().map(|found| {
             let program = found.program.map(|path| short(path.display().to_string()));
             (found.name, program.map_err(|why| short(why.to_string())))
         });

@@ -1,7 +1,9 @@
-//! The admin's own programs: which there are, whether they may be trusted, and running one.
+//! Finds the administrator's scripts, such as hooks and health checks, verifies that they can be
+//! trusted, and runs them.
 //!
-//! A set of them is a folder in `/usr/lib/lockkeeper`, `/etc/lockkeeper` and `/run/lockkeeper`. One in a
-//! stronger folder replaces one of the same name in a weaker folder; a link to `/dev/null` masks it.
+//! A set of scripts is a directory with the same name in `/usr/lib/lockkeeper`, `/etc/lockkeeper`
+//! and `/run/lockkeeper`. A script overrides one of the same name in an earlier directory, and a
+//! symlink to `/dev/null` masks it.
 
 use std::{
     fmt,
@@ -21,63 +23,63 @@ mod tail;
 
 pub use folders::{Found, Unrunnable, find};
 
-/// The environment of each, whatever ours is.
+/// The fixed environment of every script. Nothing is inherited from the caller.
 const ENVIRONMENT: [&str; 3] = [
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin",
     "HOME=/root",
     "LC_ALL=C.UTF-8",
 ];
-/// systemd's status of a program that could not be started: `EXIT_EXEC`.
+/// The exit status with which systemd reports that a program could not be executed.
 const NOT_EXECUTED: i32 = 203;
 
-/// The three folders of a set, the weakest first.
+/// Returns the three directories of a script set, such as `health.d`, lowest precedence first.
 #[must_use]
 pub fn folders(set: &str) -> [PathBuf; 3] {
     ["usr/lib/lockkeeper", "etc/lockkeeper", "run/lockkeeper"].map(|at| Path::new(at).join(set))
 }
 
-/// One run of a program.
+/// The parameters for one run of a script.
 #[derive(Debug)]
 pub struct Order<'a> {
-    /// `lockkeeper-check-10-disk.service`: while one of that name runs, no second one is started.
+    /// The unit name, such as `lockkeeper-check-10-disk.service`. Only one unit with a given name
+    /// runs at a time.
     pub unit: &'a str,
-    /// What systemd calls it, for people.
+    /// The unit's `Description=`.
     pub description: &'a str,
-    /// A path that `trust::trusted` has answered.
+    /// The program to run, as returned by `trust::trusted_program`.
     pub program: &'a Path,
-    /// Its arguments.
     pub arguments: &'a [&'a str],
-    /// `NAME=value`, beside the fixed ones.
+    /// Environment variables as `NAME=value`, in addition to the fixed ones.
     pub environment: &'a [&'a str],
-    /// What it reads from its standard input; nothing when empty.
+    /// The data for the script's standard input, which may be empty.
     pub input: &'a [u8],
-    /// It is ended, with all it has started, after this long.
+    /// The script and all its child processes are killed after this long.
     pub limit: Duration,
 }
 
-/// How a program ended.
+/// How a script ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// With status 0.
+    /// The script exited with status 0.
     Well,
-    /// With another status.
+    /// The script exited with this non-zero status.
     Status(i32),
-    /// By a signal.
+    /// The script was killed by this signal.
     Signal(i32),
-    /// It took too long.
+    /// The script exceeded this timeout.
     Late(Duration),
-    /// It could not be started.
+    /// The script could not be executed.
     Unstarted,
-    /// Somebody stopped it, or systemd did.
+    /// An administrator or systemd stopped the script's unit.
     Stopped,
 }
 
-/// How a program ended, and the end of what it said.
+/// How a script ended, and the last part of its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// How.
     pub end: End,
-    /// The end of its output and its errors, of some kilobytes at most, without control characters.
+    /// The last few kilobytes of the script's standard output and standard error, without control
+    /// characters.
     pub said: String,
 }
 
@@ -96,7 +98,8 @@ impl fmt::Display for End {
     }
 }
 
-/// How a program failed, with the last lines of its output. The text follows the program's name.
+/// How a script failed, with the last lines of its output. The message is meant to follow the
+/// script's name.
 #[derive(Debug, thiserror::Error)]
 #[error("{end}{}{last_lines}", if last_lines.is_empty() { "" } else { ": " })]
 pub struct Complaint {
@@ -105,7 +108,7 @@ pub struct Complaint {
 }
 
 impl Ended {
-    /// What is wrong, to follow the program's name; none when it succeeded.
+    /// Returns how the script failed, or `None` if it succeeded.
     #[must_use]
     pub fn complaint(&self) -> Option<Complaint> {
         (self.end != End::Well)
@@ -113,18 +116,17 @@ impl Ended {
     }
 }
 
-/// Runs a program to its end: in a unit of its own, without any of our fences and outside of our
-/// process group. It is executed itself, by no shell. Callers see to it that no two of them run one unit
-/// at a time; a run that an earlier process of ours began is waited for, and another one follows.
+/// Runs a script to completion in its own transient unit, outside the caller's sandbox and process
+/// group, and without a shell.
+///
+/// Callers must not run the same unit name concurrently. If a run started by an earlier lockkeeper
+/// process is still going, waits for it and then runs the script again.
 pub async fn run(bus: &Connection, order: &Order<'_>) -> Result<Ended, OneshotError> {
     let input = oneshot::in_memory(order.input).map_err(OneshotError::io(order.unit))?;
     run_with(bus, order, input).await
 }
 
-/// As [`run`], with something open to read in place of its input.
-///
-/// # Errors
-/// As of [`run`].
+/// Like [`run`], but takes an open file descriptor as the standard input.
 pub(crate) async fn run_with(
     bus: &Connection,
     order: &Order<'_>,

@@ -1,4 +1,5 @@
-//! The end of what a program says: read while it runs, so that it never waits for us.
+//! Keeps the last part of a script's output. The pipe is read while the script runs, so that the
+//! script never blocks on a write.
 
 use std::{
     io::{self, PipeWriter},
@@ -10,22 +11,23 @@ use lockkeeper_core::text::{Replacement, printable};
 use lockkeeper_host::command;
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::watch, task::JoinHandle, time::timeout};
 
-/// Kept of its output.
+/// How many bytes from the end of a script's output are kept.
 const KEPT: usize = 8 << 10;
-/// Lines, and characters of them, that fit into a sentence.
+/// Limits for the excerpt of a script's output that an error message quotes.
 const LINES: usize = 3;
 const LETTERS: usize = 300;
-/// What it has started may hold its output open; its own words are read by then.
+/// How long to wait for end of file after the script has exited. Its children may keep the pipe
+/// open, but its own output has been read by then.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Reads an output.
+/// Reads a pipe in the background, and keeps the last bytes.
 pub(super) struct Tail {
     kept: watch::Receiver<Vec<u8>>,
     reading: JoinHandle<()>,
 }
 
 impl Tail {
-    /// Begins to read what is written into the answer's second part.
+    /// Creates a pipe and starts reading from it. Also returns the write end, for the script.
     pub fn begin() -> io::Result<(Self, PipeWriter)> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
@@ -33,7 +35,7 @@ impl Tail {
         Ok((Self { kept, reading: tokio::spawn(read(reader, sender)) }, writer))
     }
 
-    /// The end of what was written.
+    /// Waits briefly for end of file, and returns the kept output with control characters replaced.
     pub async fn end(mut self) -> String {
         let _ = timeout(PATIENCE, &mut self.reading).await;
         printable(&String::from_utf8_lossy(&self.kept.borrow()), Replacement::Space, &['\n'])
@@ -56,7 +58,7 @@ async fn read(mut reader: pipe::Receiver, kept: watch::Sender<Vec<u8>>) {
     }
 }
 
-/// The last lines, as they fit into a sentence.
+/// Returns the last lines of `text`, shortened to fit into an error message.
 pub(super) fn last_lines(text: &str) -> String {
     let lines = command::last_lines(text, LINES);
     let over = lines.chars().count().saturating_sub(LETTERS);
