@@ -1,4 +1,4 @@
-//! User and group ids: those of a process, those of a service's account, and running code under them.
+//! Reads the user and group ids of a process or a service account, and runs code with those ids.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, panic, path::Path, thread};
 
@@ -18,7 +18,6 @@ const ACL_GROUP: u16 = 8;
 /// The ids that decide which files a user may open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// User id.
     pub uid: u32,
     /// Primary group.
     pub gid: u32,
@@ -27,7 +26,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// The ids of the local account `name`, if there is one.
+    /// Returns the ids of the local account `name`, or `None` if it does not exist.
     #[must_use]
     pub fn of_account(name: &str) -> Option<Self> {
         let (uid, gid) = node::user_and_group(name)?;
@@ -35,8 +34,9 @@ impl Credentials {
         Some(Self { uid, gid, groups })
     }
 
-    /// The real ids of the process whose directory in `/proc` is `process`. `None` if it has ended, or runs a
-    /// setuid program: any user can start `su` with a name, arguments and open files of their choice.
+    /// Returns the real ids of the process whose `/proc` directory is `process`. Returns `None` if
+    /// the process has exited or runs a setuid program, because any user can start `su` with a
+    /// name, arguments and open files of their choice.
     #[must_use]
     pub fn of_process(process: &Path) -> Option<Self> {
         if fs::metadata(process.join("exe")).is_ok_and(|exe| exe.mode() & SET_USER_ID != 0) {
@@ -55,7 +55,7 @@ impl Credentials {
         })
     }
 
-    /// Whether the mode or the access control list of `path` grants these ids write access.
+    /// Returns whether the mode or the access control list of `path` grants these ids write access.
     #[must_use]
     pub fn may_write(&self, path: &Path) -> bool {
         let Ok(file) = fs::metadata(path) else { return false };
@@ -78,7 +78,7 @@ impl Credentials {
     /// Runs `work` in a thread that has these ids and no capabilities, so that the kernel decides about access.
     ///
     /// # Errors
-    /// If this process is neither root nor that user.
+    /// Fails if this process runs neither as root nor as the given user.
     pub fn run_as<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         if geteuid().as_raw() == self.uid {
             return Ok(work());
@@ -95,7 +95,7 @@ impl Credentials {
     }
 }
 
-/// The groups that list `user` as a member, from the text of `/etc/group`.
+/// Returns the groups that list `user` as a member, given the content of `/etc/group`.
 fn groups_of(group_file: &str, user: &str) -> Vec<u32> {
     let member = |line: &str| {
         let mut fields = line.split(':').skip(2);
@@ -105,11 +105,13 @@ fn groups_of(group_file: &str, user: &str) -> Vec<u32> {
     group_file.lines().filter_map(member).collect()
 }
 
-/// Tag and id of each entry with write access in the access control list of `path`.
+/// Returns the tag and id of each entry that grants write access in the access control list of
+/// `path`.
 fn acl_writers(path: &Path) -> Vec<(u16, u32)> {
     let mut buffer = [0; 4096];
     let length = rustix::fs::getxattr(path, "system.posix_acl_access", &mut buffer).unwrap_or(0);
-    // A version of four bytes, then tag, permissions and id of each entry, in little endian.
+    // The attribute holds a four-byte version, then the tag, permissions and id of each entry, all
+    // little-endian.
     let (entries, _) = buffer.get(4..length).unwrap_or_default().as_chunks::<8>();
     let writable = entries.iter().filter(|entry| entry[2] & 0o2 != 0);
     writable
@@ -153,7 +155,7 @@ mod tests {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(writers(), expected, "{mode:o}");
         }
-        // As `setfacl -m g::rw,u:4003:rw,g:4005:r` stores it.
+        // The access control list that `setfacl -m g::rw,u:4003:rw,g:4005:r` would store.
         let entries: [(u16, u16, u32); 6] =
             [(1, 6, !0), (2, 6, 4003), (4, 6, !0), (8, 4, 4005), (16, 6, !0), (32, 4, !0)];
         let mut acl = 2_u32.to_le_bytes().to_vec();

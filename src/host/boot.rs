@@ -1,4 +1,4 @@
-//! The current boot as the kernel reports it, and whether this system is a container.
+//! Reads the kernel's boot id and boot time, and detects whether this system is a container.
 
 use std::{fs, io, path::Path};
 
@@ -14,7 +14,7 @@ const STAT: &str = "/proc/stat";
 #[error("cannot read {BOOT_ID}")]
 pub struct BootIdError(#[source] io::Error);
 
-/// When the kernel was started, in seconds since the epoch.
+/// Returns when the kernel booted, in seconds since the epoch.
 pub fn kernel_started() -> io::Result<i64> {
     let text = fs::read_to_string(STAT)?;
     let line = text.lines().find_map(|line| line.strip_prefix("btime "));
@@ -22,20 +22,21 @@ pub fn kernel_started() -> io::Result<i64> {
     line.and_then(|number| number.trim().parse().ok()).ok_or_else(missing)
 }
 
-/// The kernel's id of this boot: a UUID with dashes. A container manager gives its containers one
-/// of their own.
+/// Returns the kernel's boot id, a UUID with dashes. Container managers give each container its own
+/// boot id.
 pub fn boot_id() -> Result<String, BootIdError> {
     Ok(fs::read_to_string(BOOT_ID).map_err(BootIdError)?.trim().to_owned())
 }
 
-/// The kind of container this system runs in (`systemd-nspawn`, `lxc`, `docker`, …), as its PID 1
-/// found out; `None` on a machine of its own.
+/// Returns the type of container that this system runs in (`systemd-nspawn`, `lxc`, `docker`, …),
+/// as detected by PID 1, or `None` outside a container.
 #[must_use]
 pub fn container() -> Option<String> {
     container_at(Path::new(CONTAINER))
 }
 
-/// Whether this system is a container: kernel and microcode are its host's.
+/// Returns whether this system is a container, in which case the kernel and microcode belong to the
+/// host.
 #[must_use]
 pub fn is_container(layout: &Layout) -> bool {
     ["run/systemd/container", "run/host/container-manager", "run/.containerenv", ".dockerenv"]
@@ -48,7 +49,8 @@ fn container_at(path: &Path) -> Option<String> {
     Some(kind.trim().to_owned()).filter(|kind| !kind.is_empty())
 }
 
-/// Whether `text` is a boot id, also of a boot with soft-reboots.
+/// Returns whether `text` is a valid boot id, optionally followed by `+N` for the number of
+/// soft-reboots.
 #[must_use]
 pub fn is_boot_id(text: &str) -> bool {
     let dash = |i| matches!(i, 8 | 13 | 18 | 23);

@@ -1,16 +1,18 @@
-//! Which unit of the system's manager a process belongs to, by `/proc/PID/cgroup` (cgroups(7)).
+//! Finds the system unit that a process belongs to, from `/proc/PID/cgroup` (cgroups(7)).
 
 use std::{fs, path::Path};
 
-/// The process's unit.
+/// Returns the system unit of the process whose `/proc` directory is `proc_dir`.
 #[must_use]
 pub fn unit(folder: &Path) -> Option<String> {
     of(&fs::read_to_string(folder.join("cgroup")).ok()?)
 }
 
-/// The unit is the first part of the path that is one: what is below (a user's own manager, the
-/// groups a service makes) is the unit's own affair. Where there are two hierarchies systemd may use
-/// either: its own is the named one, but a container may see a namesake of its host's.
+/// Returns the first service or scope in the cgroup path. Anything below it, such as a user's units
+/// or a service's own subgroups, is internal to that unit.
+///
+/// With two hierarchies, systemd may use either. The one named `systemd` is preferred, but a
+/// container may see its host's hierarchy of that name, so the unified one is the fallback.
 fn of(text: &str) -> Option<String> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_by_key(|line| !line.contains(":name=systemd:"));
@@ -25,7 +27,7 @@ fn unit_in(line: &str) -> Option<String> {
     }
     let unit = |part: &&str| [".service", ".scope"].iter().any(|kind| part.ends_with(kind));
     let found = path.split('/').find(unit)?;
-    // systemd puts "_" before a name that the kernel would take for one of its own files.
+    // systemd prefixes "_" to names that could clash with the kernel's cgroup files.
     Some(found.strip_prefix('_').unwrap_or(found).to_owned())
 }
 

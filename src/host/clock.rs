@@ -1,4 +1,4 @@
-//! The clocks. Nothing else in the program reads them.
+//! Reads the system clocks. No other module may read them directly.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use jiff::Timestamp;
 use lockkeeper_core::time::Mono;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The wall clock: for windows and for people; it may jump.
+/// Returns the wall-clock time, for maintenance windows and for display. It may jump.
 #[must_use]
-#[allow(clippy::disallowed_methods)] // this is the adapter
+#[allow(clippy::disallowed_methods)] // the only place that may read the wall clock
 pub fn wall() -> Timestamp {
     Timestamp::now()
 }
 
-/// Time since this boot, suspended time included (`CLOCK_BOOTTIME`): for delays and deadlines; it
-/// never jumps and means nothing in another boot.
+/// Returns the time since boot, including suspend (`CLOCK_BOOTTIME`), for delays and deadlines. It
+/// never jumps, but is not comparable across boots.
 #[must_use]
 pub fn since_boot() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
@@ -22,7 +22,7 @@ pub fn since_boot() -> Duration {
     Duration::new(secs, u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// The same instant as the decisions have it.
+/// Returns the time since boot in the type that the state machine uses.
 #[must_use]
 pub fn mono() -> Mono {
     Mono(u64::try_from(since_boot().as_millis()).unwrap_or(u64::MAX))
@@ -38,7 +38,7 @@ mod tests {
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
         let after = since_boot();
         let uptime: f64 = text.split(' ').next().unwrap().parse().unwrap();
-        // /proc/uptime is cut to hundredths of a second.
+        // /proc/uptime is truncated to hundredths of a second.
         assert!(before.as_secs_f64() - 0.02 <= uptime && uptime <= after.as_secs_f64() + 0.02);
     }
 

@@ -1,4 +1,5 @@
-//! Running other programs: fixed environment, no stdin, captured output, one error type.
+//! Runs external programs with a fixed environment, no standard input, captured output and a
+//! timeout.
 
 use std::{
     ffi::OsStr,
@@ -12,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::text::{self, Precision};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
     time::{Instant, timeout},
@@ -20,42 +22,40 @@ use tracing::{debug, info};
 
 use super::command_line;
 
-/// A program that could not be run, or that said no.
+/// A program could not be run, timed out, or exited with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It could not be started.
+    /// The program could not be started.
     #[error("cannot run {program}")]
     Start {
-        /// Which.
         program: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// It did not come to its end, and was stopped.
-    #[error("{program} had not ended after {} minutes, and was stopped (command: {line})", .limit.as_secs() / 60)]
+    /// The program exceeded its timeout, and was stopped.
+    #[error("{program} did not finish within {} minutes, and was stopped (command: {line})", .limit.as_secs() / 60)]
     Late {
-        /// Which.
         program: String,
-        /// How long it was waited for.
+        /// The timeout that was exceeded.
         limit: Duration,
-        /// The whole command, for a shell.
+        /// The full command line, quoted for a shell.
         line: String,
     },
-    /// It ended with a bad status.
+    /// The program exited with a non-zero status, or was killed by a signal.
     #[error("{program} ended with {status}: {stderr} (command: {line})")]
     Status {
-        /// Which.
         program: String,
-        /// `exit status: 100`, `signal: 9 (SIGKILL)`.
+        /// The exit status as text, such as `exit status: 100` or `signal: 9 (SIGKILL)`.
         status: String,
-        /// The last lines of its standard error, or of its output when that is empty.
+        /// The last lines of the program's standard error, or of its standard output if standard
+        /// error is empty.
         stderr: String,
-        /// The whole command, for a shell.
+        /// The full command line, quoted for a shell.
         line: String,
     },
 }
 
-/// A program to run: absolute environment, standard input closed, output captured.
+/// A builder for running an external program. No environment variables are inherited, standard
+/// input is /dev/null, and the output is captured.
 #[derive(Debug)]
 pub struct Command {
     program: String,
@@ -65,25 +65,28 @@ pub struct Command {
     limit: Duration,
 }
 
-/// Matches the units in which [`Command::online`] runs programs.
+/// Matches the transient units that run programs marked with [`HostCommand::with_network`].
 pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
 
-/// Matches the units of [`Command::in_save_unit`].
+/// Matches the transient units that [`HostCommand::in_save_unit`] creates.
 pub const SAVE_UNITS: &str = "lockkeeper-save-*";
 
-/// No program takes longer, unless it is said to.
+/// The timeout for a program, unless the caller sets another one.
 const LIMIT: Duration = Duration::from_secs(3600);
-/// What fetches packages or writes a whole system may take long on a slow line or disk.
+/// The timeout for programs that download packages or write a whole system image, which can take
+/// long on a slow connection or disk.
 const LONG: Duration = Duration::from_secs(24 * 3600);
-/// Limit for each of standard output and standard error. All records of a whole archive take 50 MB.
+/// Size limit for standard output and for standard error. The package records of a whole repository
+/// take 50 MB.
 const MAX_OUTPUT_BYTES: u64 = 128 << 20;
-/// systemd ends a unit first.
+/// Extra time before we kill a program ourselves, so that systemd's timeout fires first for
+/// programs in a unit.
 const LEEWAY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
 
 impl Command {
-    /// `program` is looked up in the fixed system path only.
+    /// Creates a command. `program` is looked up only in a fixed system `PATH`.
     #[must_use]
-    #[allow(clippy::disallowed_methods)] // this is the adapter
+    #[allow(clippy::disallowed_methods)] // all external programs are run through this type
     pub fn new(program: &str) -> Self {
         let mut inner = tokio::process::Command::new(program);
         inner
@@ -117,39 +120,42 @@ impl Command {
         self
     }
 
-    /// Runs in another directory.
+    /// Sets the program's working directory.
     #[must_use]
     pub fn current_dir(mut self, dir: &Path) -> Self {
         self.inner.current_dir(dir);
         self
     }
 
-    /// It needs the network. Where this process has none, [`Self::finish`] and [`Self::output`] have systemd
-    /// run it, fenced in by what drop-ins say of `lockkeeper-fetch-.service` (systemd.unit(5)).
+    /// Marks the program as needing the network. If this process has no network access,
+    /// [`Self::run_unchecked`] and [`Self::output`] run the program in a transient unit, sandboxed
+    /// by the drop-ins for `lockkeeper-fetch-.service` (systemd.unit(5)).
     #[must_use]
     pub fn online(self) -> Self {
         Self { online: true, limit: LONG, ..self }
     }
 
-    /// It is stopped when it has not ended after so long.
+    /// Sets the time after which the program is killed.
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         Self { limit, ..self }
     }
 
-    /// [`Self::run_apart`] gives it one more descriptor of the log, and appends its number to `option`.
+    /// Makes [`Self::run_detached`] pass the program an extra file descriptor for the log, whose
+    /// number is appended to `option`.
     #[must_use]
     pub fn with_log_descriptor(self, option: &'static str) -> Self {
         Self { log_option: Some(option), ..self }
     }
 
-    /// In a transient unit of its own: what fences this process in does not hold for it.
+    /// Runs the program in its own transient unit, outside this process's sandbox.
     #[must_use]
     pub fn outside(self) -> Self {
         self.within(LONG).by_systemd(&[])
     }
 
-    /// In a transient unit with the sandbox that the drop-in for `lockkeeper-save-.service` describes.
+    /// Runs the program in a transient unit, sandboxed by the drop-in for
+    /// `lockkeeper-save-.service`.
     #[must_use]
     pub fn in_save_unit(self) -> Self {
         self.within(LONG).by_systemd(&[unit_option(SAVE_UNITS)])
@@ -161,8 +167,8 @@ impl Command {
         Self { program: self.program, limit: self.limit, ..unit }
     }
 
-    /// Starts it, and lets `next` read what it prints. How it ends is not seen: `next` is the one to
-    /// notice that something is missing.
+    /// Starts the program, and connects its output to the standard input of `next`. Its exit status
+    /// is ignored, so `next` must detect truncated input.
     pub fn pipe(mut self, mut next: Self) -> Result<Self, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         self.inner.stdout(Stdio::piped()).stderr(Stdio::null());
@@ -172,12 +178,12 @@ impl Command {
         if let Some(output) = output {
             next.inner.stdin(output.map_err(start)?);
         }
-        // When its reader is gone, so is it.
+        // Reap the child in the background. It exits when its reader closes the pipe.
         tokio::spawn(async move { child.wait().await });
         Ok(next)
     }
 
-    /// Runs it to its end and returns what it printed.
+    /// Runs the program and returns its standard output. A non-zero exit status is an error.
     pub async fn output(self) -> Result<String, CommandError> {
         let (program, line) = (self.program.clone(), self.line());
         let done = self.finish().await?;
@@ -193,7 +199,8 @@ impl Command {
         })
     }
 
-    /// Runs it to its end, whatever its status: for programs whose words matter when they say no.
+    /// Runs the program and returns its output whatever the exit status, for callers that need the
+    /// output of a failed run.
     pub async fn finish(self) -> Result<Finished, CommandError> {
         let mut ready = self;
         let (begun, limit, line) = (Instant::now(), ready.limit, ready.line());
@@ -217,8 +224,9 @@ impl Command {
         })
     }
 
-    /// Runs it to its end on its own: output into `log` (no pipe to us that could break), in its own
-    /// process group, and not killed with us. For work that must not be cut off half-way.
+    /// Runs the program to completion so that it survives if this process dies, for work that must
+    /// not be interrupted. It gets its own process group, and writes directly to `log` instead of a
+    /// pipe that could break.
     pub async fn run_apart(mut self, log: &File) -> Result<ExitStatus, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         let handles = || io::Result::Ok((log.try_clone()?, log.try_clone()?));
@@ -226,7 +234,8 @@ impl Command {
         self.inner.stdout(out).stderr(err).process_group(0).kill_on_drop(false);
         let (begun, line) = (Instant::now(), self.line());
         let child = if let Some(option) = self.log_option {
-            // Unlike a clone, a duplicate stays open in the child.
+            // Unlike `try_clone`, `dup` does not set close-on-exec, so the child inherits the
+            // descriptor.
             let inherited = rustix::io::dup(log).map_err(|error| start(error.into()))?;
             self.inner.arg(format!("{option}{}", inherited.as_raw_fd())).spawn()
         } else {
@@ -245,22 +254,22 @@ impl Command {
     }
 }
 
-/// The option of `systemd-run` for a new unit whose name matches `pattern`.
+/// Returns a `--unit=` option for `systemd-run` with a unique name that matches `pattern`.
 fn unit_option(pattern: &str) -> String {
     static STARTED: AtomicU32 = AtomicU32::new(0);
     let number = STARTED.fetch_add(1, Ordering::Relaxed);
     format!("--unit={}{}-{number}", pattern.trim_end_matches('*'), process::id())
 }
 
-/// The path this program was started from, also when an upgrade has replaced the file since.
+/// Returns the path of the running executable, even if an upgrade has replaced the file since.
 pub fn own_program() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     let text = path.to_string_lossy();
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
-/// Like `Command::output`, but fails and kills the program if it prints too much. Truncated output could be
-/// mistaken for a complete result.
+/// Like tokio's `Command::output`, but fails and kills the program if it prints too much. Truncated
+/// output could be mistaken for a complete result.
 async fn capture(command: &mut tokio::process::Command) -> io::Result<process::Output> {
     async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -279,10 +288,11 @@ async fn capture(command: &mut tokio::process::Command) -> io::Result<process::O
 }
 
 fn log_end(line: &str, status: ExitStatus, begun: Instant) {
-    debug!("{line}: {status} after {:.3?}", begun.elapsed());
+    debug!("{line}: {status} after {}", text::duration(begun.elapsed(), Precision::Seconds));
 }
 
-/// Errors end up in `explain` and in the login message, so a long command goes to the journal instead.
+/// Returns the command line to quote in an error. Errors appear in `rebootctl explain` and the
+/// login message, so a long command is logged to the journal instead.
 fn for_error(line: &str) -> String {
     if line.len() <= 300 {
         return line.to_owned();
@@ -291,32 +301,30 @@ fn for_error(line: &str) -> String {
     "see the journal".to_owned()
 }
 
-/// Whether this process may speak over a network: `RestrictAddressFamilies=` of its unit may say no.
+/// Returns whether this process can use the network, which `RestrictAddressFamilies=` in its unit
+/// may forbid.
 #[must_use]
 pub fn has_network() -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok()
 }
 
-/// How a program ended.
+/// The exit status and output of a finished program.
 #[derive(Debug)]
 pub struct Finished {
-    /// Its exit status.
     pub status: ExitStatus,
-    /// Its output.
     pub stdout: String,
-    /// Its standard error.
     pub stderr: String,
 }
 
 impl Finished {
-    /// Its standard error, or its output when that is empty.
+    /// Returns the program's standard error, or its standard output if standard error is empty.
     #[must_use]
     pub fn said(&self) -> &str {
         if self.stderr.trim().is_empty() { &self.stdout } else { &self.stderr }
     }
 }
 
-/// The last `count` non-empty lines, joined with `; `.
+/// Returns the last `count` non-empty lines of `text`, joined with `; `.
 #[must_use]
 pub fn last_lines(text: &str, count: usize) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
@@ -331,7 +339,7 @@ mod tests {
     async fn an_error_has_a_command_that_a_shell_runs_the_same_way() {
         let fails = Command::new("sh").args(["-c", "echo \"$@\"; false", "-", "it's  $HOME; `id`"]);
         let Err(CommandError::Status { line, stderr, .. }) = fails.output().await else {
-            panic!("it did not fail");
+            panic!("expected the command to fail");
         };
         let pasted = Command::new("sh").args(["-c", &line]).finish().await.unwrap();
         assert_eq!([stderr.as_str(), pasted.stdout.trim()], ["it's  $HOME; `id`"; 2]);
@@ -356,6 +364,6 @@ mod tests {
         let hangs = Command::new("sleep").arg("3600").within(Duration::from_millis(100));
         let error = hangs.finish().await.unwrap_err();
         assert!(matches!(error, CommandError::Late { .. }), "{error}");
-        assert!(error.to_string().starts_with("sleep had not ended after"), "{error}");
+        assert!(error.to_string().starts_with("sleep did not finish within"), "{error}");
     }
 }

@@ -1,8 +1,9 @@
-//! A command as one would type it into a shell.
+//! Formats a command as a shell command line, for logs and error messages.
 
 use std::{iter::once, process::Command};
 
-/// The program and its arguments, quoted. Logins in URLs are left out: every user can read errors.
+/// Returns the program and its arguments, quoted for a shell. Credentials in URLs are removed,
+/// because every user can read error messages.
 pub fn of(command: &Command) -> String {
     let words = once(command.get_program()).chain(command.get_args());
     words.map(|word| quoted(&without_login(&word.to_string_lossy()))).collect::<Vec<_>>().join(" ")

@@ -1,14 +1,14 @@
-//! SHA-256 of what is read.
+//! Computes the SHA-256 digest of a stream.
 
 use std::io::{self, Read};
 
 use lockkeeper_core::digest::hex;
 use sha2::{Digest as _, Sha256};
 
-/// Read at once.
 const BLOCK: usize = 1 << 16;
 
-/// Reads all of it, in pieces that `each` gets as well. Answers in lower-case hex.
+/// Reads `source` to its end, and returns its SHA-256 digest in lower-case hex. Each block that is
+/// read is also passed to `on_block`.
 pub fn sha256(
     source: &mut impl Read,
     mut each: impl FnMut(&[u8]) -> io::Result<()>,

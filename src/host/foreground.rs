@@ -1,4 +1,5 @@
-//! Running a user's command as a shell would: with this process's terminal, environment and rights.
+//! Runs a user's command in the foreground as a shell would, with this process's terminal,
+//! environment and privileges.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -12,12 +13,13 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{self, SignalKind};
 
-/// The signals that would otherwise end this process.
+/// Handlers for the signals that would otherwise terminate this process.
 #[derive(Debug)]
 pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    /// Catches them from now on. Ignored ones (`nohup`) stay ignored, for the command as well.
+    /// Starts catching SIGHUP, SIGINT, SIGQUIT and SIGTERM. Signals that are already ignored
+    /// (`nohup`) stay ignored, also for the command.
     pub fn catch() -> io::Result<Self> {
         let status = fs::read_to_string("/proc/self/status")?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -30,7 +32,7 @@ impl Signals {
             .map(Self)
     }
 
-    /// Waits for one.
+    /// Waits for the next caught signal.
     pub async fn received(&mut self) -> Signal {
         poll_fn(|context| {
             let mut all = self.0.iter_mut();
@@ -41,8 +43,9 @@ impl Signals {
     }
 }
 
-/// Runs `program` to its end, whatever signals arrive. Returns its exit code, or 128 + its signal.
-#[allow(clippy::disallowed_methods)] // this is the adapter
+/// Runs `program` and waits for it to exit, even if signals arrive. Returns its exit code, or 128
+/// plus the number of the signal that killed it.
+#[allow(clippy::disallowed_methods)] // the command must inherit our environment and terminal
 pub async fn run(program: &OsStr, args: &[OsString], signals: &mut Signals) -> io::Result<u8> {
     let mut child = tokio::process::Command::new(program).args(args).spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
@@ -50,7 +53,8 @@ pub async fn run(program: &OsStr, args: &[OsString], signals: &mut Signals) -> i
         tokio::select! {
             biased;
             signal = signals.received() => {
-                // A terminal sends the other two to the command itself.
+                // Forward only SIGHUP and SIGTERM. The terminal sends SIGINT and SIGQUIT to the
+                // command itself.
                 if let Some(pid) = pid && [Signal::HUP, Signal::TERM].contains(&signal) {
                     let _ = kill_process(pid, signal);
                 }

@@ -1,5 +1,5 @@
-//! Does this machine forget what is installed on it? Live systems, and machines whose root is an overlay in memory,
-//! start from the same state each time.
+//! Detects machines that lose installed packages at reboot, such as live systems and machines whose
+//! root is an overlay in memory.
 
 use std::path::{Path, PathBuf};
 
@@ -8,25 +8,26 @@ use super::{
     mounts::{self, Mount},
 };
 
-/// What a package manager changes.
+/// The directories that a package manager writes to.
 const CHANGED: [&str; 2] = ["/usr", "/var/lib"];
-/// Kinds of file systems that are gone with the next boot.
+/// The file system types whose content is lost at reboot.
 const IN_MEMORY: [&str; 3] = ["tmpfs", "ramfs", "rootfs"];
-/// Where systemd and systemd-nspawn put what an overlay keeps in memory (`--volatile=overlay`); they take the
-/// place out of sight again.
+/// Path prefixes of the in-memory upper directories that systemd and systemd-nspawn use for
+/// `--volatile=overlay`. These mounts are hidden afterwards, so they must be recognised by name.
 const UNSEEN: [&str; 2] = ["/run/systemd/overlay-sysroot", "/tmp/nspawn-volatile-"];
 
-/// A directory that packages change is kept in memory.
+/// A directory that packages write to is kept in memory, so updates would be lost at reboot.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{path} is kept in memory, so whatever is installed is gone after the next boot: lockkeeper installs nothing \
-     here and makes no reboot by itself; update what this machine starts from"
+    "{path} is kept in memory, so installed updates would be lost at the next boot: lockkeeper installs \
+        nothing here and does not reboot on its own; update the image that this machine boots from"
 )]
 pub struct Volatile {
     path: &'static str,
 }
 
-/// The first such directory. One whose mount cannot be determined counts as persistent.
+/// Returns the first package directory that is kept in memory. A directory whose mount cannot be
+/// determined counts as persistent.
 #[must_use]
 pub fn volatile(layout: &Layout) -> Option<Volatile> {
     let held = |path: &Path| mounts::holding(layout, path).ok();
@@ -56,7 +57,7 @@ mod tests {
     fn a_root_in_memory_forgets_and_one_on_a_disk_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
-        assert!(volatile(&layout).is_none(), "nobody knows");
+        assert!(volatile(&layout).is_none(), "without a mount table, the root counts as persistent");
         let overlay = |upper: &str| {
             format!(
                 "30 1 0:39 / / rw - overlay overlay rw,lowerdir=/l,upperdir={upper}/upper,workdir=/w"
@@ -72,7 +73,7 @@ mod tests {
             (vec!["30 1 0:2 / / rw - tmpfs tmpfs rw".to_owned()], Some("/usr")),
             (vec![overlay("/run/systemd/overlay-sysroot")], Some("/usr")),
             (vec![overlay("/tmp/nspawn-volatile-x7Aq2c")], Some("/usr")),
-            // A live system, and one that keeps what it changes on a disk.
+            // A live system without persistence, and one that stores its changes on a disk.
             (vec![overlay("/run/live/overlay"), run.to_owned()], Some("/usr")),
             (vec![overlay("/run/live/persistence/sda3"), run.to_owned(), disk.to_owned()], None),
             (vec![overlay("/var/lib/containers/7f")], None),

@@ -1,17 +1,19 @@
-//! Reads the MAC addresses that a copy of the disk does not carry to another machine.
+//! Reads the machine's MAC addresses. They are not copied with a disk, so they distinguish a
+//! machine from its clones.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-/// Values of `addr_assign_type`.
+/// Values of the sysfs attribute `addr_assign_type`, which says where a MAC address came from.
 const PERMANENT: &str = "0";
 const SET_BY_USERSPACE: &str = "3";
 
-/// The lasting MAC addresses of the interfaces in `interfaces` (`/sys/class/net`). `container` is the kind of
-/// container that this system runs in. An address that may change with a boot is left out, or else the machine
-/// would take itself for a clone after its update.
+/// Returns the stable MAC addresses of the interfaces in `interfaces` (`/sys/class/net`).
+/// `container` is the type of container that this system runs in. Addresses that may change at boot
+/// are omitted, or the machine would mistake itself for a clone after an update.
 #[must_use]
 pub fn mac_addresses(interfaces: &Path, container: Option<&str>) -> BTreeSet<String> {
-    // These managers keep a container's address; Docker and Podman choose a new one at each start.
+    // These container managers keep a container's MAC address. Docker and Podman choose a new one
+    // at each start.
     let managed = matches!(container, Some("systemd-nspawn" | "lxc" | "lxc-libvirt"));
     let entries = fs::read_dir(interfaces).into_iter().flatten().flatten();
     entries
@@ -25,7 +27,8 @@ fn mac_address(interface: &Path, in_managed_container: bool) -> Option<String> {
     let read = |name: &str| Some(fs::read_to_string(interface.join(name)).ok()?.trim().to_owned());
     let assigned = read("addr_assign_type")?;
     if !has("device") {
-        // The container's end of a veth pair. Those of nested containers belong to a bridge.
+        // Accept only this container's end of a veth pair. The veth interfaces of nested containers
+        // belong to a bridge.
         let is_uplink = read("iflink")? != read("ifindex")? && !has("master");
         let lasts = in_managed_container && is_uplink && assigned == SET_BY_USERSPACE;
         return read("address").filter(|_| lasts);
@@ -33,7 +36,8 @@ fn mac_address(interface: &Path, in_managed_container: bool) -> Option<String> {
     // A bond overwrites the addresses of its members.
     let address = read("bonding_slave/perm_hwaddr")
         .or_else(|| read("address").filter(|_| assigned == PERMANENT))?;
-    // Boot loaders of boards, and drivers of SR-IOV functions, pass random addresses off as permanent.
+    // The boot loaders of single-board computers, and SR-IOV drivers, report random addresses as
+    // permanent.
     let may_be_random = has("device/of_node") || has("device/physfn");
     (!(may_be_random && is_locally_administered(&address))).then_some(address)
 }

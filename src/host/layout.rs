@@ -1,27 +1,29 @@
-//! Where things are: our own files, and the system the packages belong to.
+//! The paths of the executor's state files, and of the system whose packages it manages.
 
 use std::path::{Path, PathBuf};
 
 use lockkeeper_core::packages::plan::PlanId;
 
-/// Where the executor keeps its files. systemd makes that folder, and takes no link for one.
+/// The executor's state directory. systemd creates it, and refuses to start the executor if it is a
+/// symlink.
 pub const EXECUTOR_STATE: &str = "/var/lib/lockkeeper-executor";
 
-/// The executor's directory was moved to another disk by a link.
+/// The executor's state directory is a symlink, typically because it was moved to another disk.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{EXECUTOR_STATE} is a link, with which systemd does not start the executor: a bind mount does what the link \
-     is for (rebootctl doctor has the commands)"
+    "{EXECUTOR_STATE} is a symlink, so systemd does not start the executor: use a bind mount instead \
+        (rebootctl doctor shows the commands)"
 )]
 pub struct StateIsLink;
 
-/// Checks whether [`EXECUTOR_STATE`] is a link.
+/// Returns an error value if [`EXECUTOR_STATE_DIR`] is a symlink.
 #[must_use]
 pub fn is_link() -> Option<StateIsLink> {
     Path::new(EXECUTOR_STATE).is_symlink().then_some(StateIsLink)
 }
 
-/// The system looked after, and where we keep lists and plans.
+/// The root directory of the managed system, and the directory where lockkeeper keeps its package
+/// lists and plans.
 #[derive(Clone, Debug)]
 pub struct Layout {
     state: PathBuf,
@@ -32,7 +34,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The running system, with our files under `state`.
+    /// Returns the layout of the running system, with lockkeeper's files under `state`.
     #[must_use]
     pub fn system(state: &Path) -> Self {
         Self {
@@ -44,32 +46,32 @@ impl Layout {
         }
     }
 
-    /// The same where services are neither started nor stopped: in a boot for updates.
+    /// Forbids maintainer scripts to start or stop services, for an offline update during boot.
     #[must_use]
     pub fn without_services(self) -> Self {
         Self { services: false, ..self }
     }
 
-    /// May maintainer scripts start and stop services?
+    /// Returns whether maintainer scripts may start and stop services.
     #[must_use]
     pub fn with_services(&self) -> bool {
         self.services
     }
 
-    /// The same, with so many bytes a second at most fetched from archives.
+    /// Limits downloads from repositories to `limit` bytes per second.
     #[must_use]
     pub fn limited(self, limit: Option<u64>) -> Self {
         Self { limit, ..self }
     }
 
-    /// How many bytes a second are fetched from archives at most, if that is limited.
+    /// Returns the download limit in bytes per second, if one is set.
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
         self.limit
     }
 
-    /// A system in a directory; apt reads `apt_config` first (as `APT_CONFIG`), and must learn of
-    /// `root` from there.
+    /// Returns the layout of a system in the directory `root`. apt reads `apt_config` first (as
+    /// `APT_CONFIG`), and that file must point it at `root`.
     #[must_use]
     pub fn rooted(state: &Path, root: &Path, apt_config: &Path) -> Self {
         Self {
@@ -81,129 +83,136 @@ impl Layout {
         }
     }
 
-    /// Where our own files are.
+    /// Returns the directory that holds lockkeeper's own files.
     #[must_use]
     pub fn state(&self) -> &Path {
         &self.state
     }
 
-    /// The private lists of all sources.
+    /// Returns the directory with lockkeeper's private copy of all package lists.
     #[must_use]
     pub fn lists(&self) -> PathBuf {
         self.state.join("lists")
     }
 
-    /// Links to the private lists, without those of broken sources. It exists only while there are some.
+    /// Returns the directory of symlinks to the private package lists, without those of broken
+    /// sources. It exists only while a source is broken.
     #[must_use]
     pub fn current_lists(&self) -> PathBuf {
         self.state.join("current-lists")
     }
 
-    /// Links to the files of sources.list.d that apt accepts. It exists only while apt refuses one.
+    /// Returns the directory of symlinks to the files in sources.list.d that apt accepts. It exists
+    /// only while apt rejects one of them.
     #[must_use]
     pub fn valid_sources(&self) -> PathBuf {
         self.state.join("valid-sources")
     }
 
-    /// The system's main file of sources and the archives of a release, where there is a release that
-    /// has some.
+    /// Returns the private sources.list, which adds a channel release's repositories to the
+    /// system's own. It exists only if the release has any.
     #[must_use]
     pub fn sources(&self) -> PathBuf {
         self.state.join("sources.list")
     }
 
-    /// An archive cache that stays empty, so that apt never takes a file for downloaded.
+    /// Returns an archive cache that stays empty, so that apt never considers a package already
+    /// downloaded.
     #[must_use]
     pub fn no_archives(&self) -> PathBuf {
         self.state.join("no-archives")
     }
 
-    /// The folder of what hides versions from a check.
+    /// Returns the directory with the apt preferences that hide versions from an update check.
     #[must_use]
     pub fn hidden(&self) -> PathBuf {
         self.state.join("hidden")
     }
 
-    /// Our lists without the packages of archives that are not wanted, for a moment.
+    /// Returns the temporary directory with the package lists of only the allowed repositories.
     #[must_use]
     pub fn wanted(&self) -> PathBuf {
         self.state.join("wanted")
     }
 
-    /// What apt has read from the lists, for its next call. It notices itself when it is out of date.
+    /// Returns apt's binary cache of the package lists. apt detects by itself when the cache is out
+    /// of date.
     #[must_use]
     pub fn cache(&self) -> PathBuf {
         self.state.join("pkgcache.bin")
     }
 
-    /// The packages that a follower has saved while they soak.
+    /// Returns the directory where a canary follower saves packages during their soak period.
     #[must_use]
     pub fn soaking(&self) -> PathBuf {
         self.state.join("soaking")
     }
 
-    /// What dnf has read of the repositories, and its log.
+    /// Returns the directory for dnf's repository metadata and log.
     #[must_use]
     pub fn metadata(&self) -> PathBuf {
         self.state.join("dnf")
     }
 
-    /// The folder of all plans of packages. In a slot it is the slot's own, as the packages are.
+    /// Returns the directory of all package plans. On an image-based system, each image slot has
+    /// its own, just as it has its own packages.
     #[must_use]
     pub fn plans(&self) -> PathBuf {
         self.state.join("plans")
     }
 
-    /// What is remembered of versions that could not be installed here, likewise.
+    /// Returns the file that lists the package versions that failed to install here. Each image
+    /// slot has its own.
     #[must_use]
     pub fn faulty(&self) -> PathBuf {
         self.plans().join("faulty.json")
     }
 
-    /// What is remembered of the distribution's release: the system's own, as the plans are.
+    /// Returns the file that records the distribution's release. Each image slot has its own.
     #[must_use]
     pub fn release(&self) -> PathBuf {
         self.plans().join("release.json")
     }
 
-    /// The folder of all plans of whole systems, whichever of them runs.
+    /// Returns the directory of all system image plans, which is shared between image slots.
     #[must_use]
     pub fn systems(&self) -> PathBuf {
         self.state.join("systems")
     }
 
-    /// The folder of one plan.
+    /// Returns the directory of one package plan or image plan.
     #[must_use]
     pub fn plan(&self, id: &PlanId) -> PathBuf {
         let system = self.systems().join(id.as_str());
         if system.is_dir() { system } else { self.plans().join(id.as_str()) }
     }
 
-    /// The folder of what leads back from a plan.
+    /// Returns the directory with the files needed to roll back a plan.
     #[must_use]
     pub fn back(&self, id: &PlanId) -> PathBuf {
         self.plan(id).join("back")
     }
 
-    /// A path of the system looked after.
+    /// Resolves `path` under the root directory of the managed system.
     #[must_use]
     pub fn at(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// Its root directory.
+    /// Returns the root directory of the managed system.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What apt reads before anything else, if not the system's own configuration.
+    /// Returns the file to pass as `APT_CONFIG`, or `None` to use the system's own configuration.
     #[must_use]
     pub fn apt_config(&self) -> Option<&Path> {
         self.apt_config.as_deref()
     }
 
-    /// Is it the running system?
+    /// Returns whether the managed system is the running one, as opposed to a system in a
+    /// directory.
     #[must_use]
     pub fn is_running_system(&self) -> bool {
         self.root == Path::new("/")

@@ -1,6 +1,6 @@
-//! The Linux machine that a program runs on: its clocks, files, mounts, accounts and processes.
+//! Access to the local Linux machine: its clocks, files, mounts, accounts and processes.
 //!
-//! Nothing here speaks D-Bus or uses the network.
+//! This crate uses neither D-Bus nor the network.
 
 pub mod accounts;
 pub mod boot;

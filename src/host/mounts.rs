@@ -1,4 +1,5 @@
-//! The mount table of this process (`proc_pid_mountinfo(5)`).
+//! Parses this process's mount table (`proc_pid_mountinfo(5)`), and finds the mount that contains a
+//! path.
 
 use std::{
     ffi::OsString,
@@ -9,7 +10,7 @@ use std::{
 
 use super::layout::Layout;
 
-/// The file system a path lies on, by the place it is mounted at.
+/// Returns the mount point of the file system that contains `path`.
 #[must_use]
 pub fn mount_point(path: &Path) -> PathBuf {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
@@ -19,53 +20,52 @@ pub fn mount_point(path: &Path) -> PathBuf {
     inside.last().unwrap_or(path).to_owned()
 }
 
-/// The path, or what exists above it.
+/// Returns `path` if it exists, and otherwise its nearest existing ancestor.
 #[must_use]
 pub fn existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(path)
 }
 
-/// One mount.
+/// One entry of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// `8:1`; a number that stands for no device where the file system has several (btrfs).
+    /// The device number, such as `8:1`. File systems that can span several devices (btrfs) have an
+    /// anonymous number.
     device: String,
-    /// The folder of its file system that is mounted.
+    /// The directory within the file system that is mounted.
     pub root: PathBuf,
-    /// Where.
     pub place: PathBuf,
-    /// Of which kind the file system is: `ext4`.
+    /// The file system type, such as `ext4`.
     pub kind: String,
-    /// From where: `/dev/sda1`, or the name that the file system has there.
+    /// The mount source: a device such as `/dev/sda1`, or a name specific to the file system.
     pub source: PathBuf,
-    /// Of the file system, in the words of its kind: `rw,subvolid=256`.
+    /// The file system's own options, such as `rw,subvolid=256`.
     pub options: String,
 }
 
-/// The mount that holds a path, with whatever is mounted on top of it taken into account.
-///
-/// # Errors
-/// When the table cannot be read, or holds nothing of the kind.
+/// Returns the mount that contains `path`. If mounts are stacked, returns the topmost one.
 pub fn holding(layout: &Layout, path: &Path) -> io::Result<Mount> {
     let table = fs::read_to_string(layout.at("proc/self/mountinfo"))?;
     find(&table, path)
         .ok_or_else(|| io::Error::other(format!("nothing is mounted at {}", path.display())))
 }
 
-/// The mounts of a table. Of several at one place the last one is seen.
+/// Parses the text of a mount table. Of several mounts at one mount point, the last is the visible
+/// one.
 pub fn all(table: &str) -> impl DoubleEndedIterator<Item = Mount> {
     table.lines().filter_map(Mount::parse)
 }
 
 fn find(table: &str, path: &Path) -> Option<Mount> {
-    // Of several at one place `max_by_key` takes the last one.
+    // `max_by_key` returns the last of several mounts at one mount point, which is the visible one.
     all(table)
         .filter(|mount| path.starts_with(&mount.place))
         .max_by_key(|mount| mount.place.components().count())
 }
 
 impl Mount {
-    /// `36 35 0:39 /@ / rw,relatime shared:1 - btrfs /dev/sda2 rw,subvolid=256,subvol=/@`
+    /// Parses a line such as `36 35 0:39 /@ / rw,relatime shared:1 - btrfs /dev/sda2
+    /// rw,subvolid=256,subvol=/@`.
     fn parse(line: &str) -> Option<Self> {
         let (front, back) = line.split_once(" - ")?;
         let (mut front, mut back) = (front.split(' ').skip(2), back.split(' '));
@@ -79,13 +79,13 @@ impl Mount {
         })
     }
 
-    /// The path in its file system of something that it holds.
+    /// Converts a path under this mount into a path relative to the root of its file system.
     #[must_use]
     pub fn inside(&self, path: &Path) -> Option<PathBuf> {
         Some(self.root.join(path.strip_prefix(&self.place).ok()?))
     }
 
-    /// What udev has found out of its device, by the name of the property (`ID_FS_UUID`).
+    /// Returns a udev property of the mounted device, such as `ID_FS_UUID`.
     #[must_use]
     pub fn property(&self, layout: &Layout, name: &str) -> Option<String> {
         let data = layout.at("run/udev/data").join(format!("b{}", self.number(layout)?));
@@ -94,7 +94,7 @@ impl Mount {
         text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
     }
 
-    /// Of the device it is mounted from.
+    /// Returns the `major:minor` number of the block device behind this mount.
     fn number(&self, layout: &Layout) -> Option<String> {
         if !self.device.starts_with("0:") {
             return Some(self.device.clone());
@@ -109,7 +109,8 @@ impl Mount {
     }
 }
 
-/// A path of the mount table, in which blanks and the like are written `\040`.
+/// Decodes a path from the mount table, where spaces and similar characters are octal escapes such
+/// as `\040`.
 #[must_use]
 pub fn unescaped(text: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());

@@ -1,4 +1,5 @@
-//! Who this node is: an id other services cannot link to it, a name, addresses, a nonce.
+//! Identifies this node by its id, host name and addresses. The id is derived from the machine id,
+//! so that other services cannot correlate it. Also looks up local users and generates nonces.
 
 use std::{
     collections::BTreeSet,
@@ -15,33 +16,30 @@ use sha2::Sha256;
 use super::hardware;
 use crate::boot;
 
-/// lockkeeper's application id (made once with `systemd-id128 new`); part of every node id, so it
-/// must never change.
+/// lockkeeper's application id, generated once with `systemd-id128 new`. Every node id is derived
+/// from it, so it must never change.
 const APPLICATION: [u8; 16] = [
     0x15, 0x26, 0xf2, 0xec, 0x29, 0xf3, 0x4a, 0x0e, 0x90, 0xc2, 0xc5, 0x98, 0xf6, 0x0b, 0xc7, 0x5c,
 ];
 
-/// Zincati's application id. Servers of its lock find a machine by the id that comes of it: poseidon's
-/// the Kubernetes node that it drains and uncordons.
+/// Zincati's application id. FleetLock servers identify a machine by the id derived from it.
+/// Poseidon's server, for example, uses it to find the Kubernetes node to drain and uncordon.
 const ZINCATI: [u8; 16] = [
     0xde, 0x35, 0x10, 0x6b, 0x6e, 0xc2, 0x46, 0x88, 0xb6, 0x3a, 0xfd, 0xda, 0xa1, 0x56, 0x67, 0x9b,
 ];
 
-/// Something about this node cannot be read.
+/// This node's id, name or addresses could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// A file of the system.
+    /// A system file could not be read.
     #[error("cannot read {path}")]
     Read {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
     /// `/etc/machine-id` has not been set.
     #[error("{path} does not hold a machine id (32 hex digits); run systemd-machine-id-setup")]
     NoMachineId {
-        /// Where.
         path: PathBuf,
     },
 }
@@ -50,13 +48,13 @@ fn read(path: &Path) -> Result<String, NodeError> {
     fs::read_to_string(path).map_err(|source| NodeError::Read { path: path.to_owned(), source })
 }
 
-/// This node's id: 32 hex digits, the same after every boot, different on every machine that has a
-/// machine id of its own. It does not give the machine id away.
+/// Returns this node's id: 32 hex digits that are stable across boots and unique per machine id.
+/// The machine id cannot be recovered from it.
 pub fn id() -> Result<String, NodeError> {
     machine_id().map(|machine| app_specific(machine, APPLICATION))
 }
 
-/// The id that Zincati would have on this node.
+/// Returns the id that Zincati would use on this node.
 pub fn zincati_id() -> Result<String, NodeError> {
     machine_id().map(|machine| app_specific(machine, ZINCATI))
 }
@@ -66,32 +64,33 @@ fn machine_id() -> Result<[u8; 16], NodeError> {
     parse_id(read(path)?.trim()).ok_or_else(|| NodeError::NoMachineId { path: path.to_owned() })
 }
 
-/// The node id of the machine with this machine id; `None` when it is none.
+/// Derives the node id from a machine id. Returns `None` if `machine` is not a valid machine id.
 #[must_use]
 pub fn id_of(machine: &str) -> Option<String> {
     parse_id(machine).map(|machine| app_specific(machine, APPLICATION))
 }
 
-/// The id that this machine's cloud has for it, as cloud-init has noted it.
+/// Returns this machine's cloud instance id, as recorded by cloud-init.
 #[must_use]
 pub fn instance() -> Option<String> {
     let text = fs::read_to_string("/var/lib/cloud/data/instance-id").ok()?;
     Some(text.trim()).filter(|id| is_plain(id)).map(str::to_owned)
 }
 
-/// A word that means nothing to a shell: an id, or a host name.
+/// Returns whether `word` looks like an id or host name, with no characters that are special to a
+/// shell.
 #[must_use]
 pub fn is_plain(word: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     (1..=253).contains(&word.len()) && word.bytes().all(plain) && !word.starts_with('-')
 }
 
-/// Host name, as the kernel has it.
+/// Returns the kernel's host name.
 pub fn name() -> Result<String, NodeError> {
     Ok(read(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
 }
 
-/// The properties that tell this machine from a clone of it.
+/// Returns the properties that distinguish this machine from its clones.
 pub fn fingerprint() -> Result<Fingerprint, NodeError> {
     let container = boot::container();
     Ok(Fingerprint {
@@ -102,7 +101,7 @@ pub fn fingerprint() -> Result<Fingerprint, NodeError> {
     })
 }
 
-/// What this machine runs.
+/// Returns the versions of the agent, the operating system and the running kernel.
 #[must_use]
 pub fn versions() -> Versions {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
@@ -114,13 +113,13 @@ pub fn versions() -> Versions {
     }
 }
 
-/// Number of a local user; `None` when `/etc/passwd` does not have it.
+/// Returns the uid of a local user, or `None` if the user is not in `/etc/passwd`.
 #[must_use]
 pub fn user_id(name: &str) -> Option<u32> {
     user_and_group(name).map(|(user, _)| user)
 }
 
-/// The ids of a local user and its main group.
+/// Returns the uid and primary gid of a local user.
 #[must_use]
 pub fn user_and_group(name: &str) -> Option<(u32, u32)> {
     ids_in(&fs::read_to_string("/etc/passwd").unwrap_or_default(), name)
@@ -132,7 +131,7 @@ fn ids_in(passwd: &str, name: &str) -> Option<(u32, u32)> {
     Some((row.get(2)?.parse().ok()?, row.get(3)?.parse().ok()?))
 }
 
-/// Name of a local user; `None` when `/etc/passwd` does not have the number.
+/// Returns the name of a local user, or `None` if the uid is not in `/etc/passwd`.
 #[must_use]
 pub fn user_name(id: u32) -> Option<String> {
     user_name_in(&fs::read_to_string("/etc/passwd").unwrap_or_default(), id)
@@ -144,7 +143,7 @@ fn user_name_in(passwd: &str, id: u32) -> Option<String> {
     rows.find(|row| row.get(2) == Some(&id.as_str())).map(|row| row[0].to_owned())
 }
 
-/// A fresh random text of 32 hex digits.
+/// Returns 32 random hex digits.
 pub fn nonce() -> Result<String, NodeError> {
     let path = Path::new("/dev/urandom");
     let mut bytes = [0; 16];
@@ -154,7 +153,7 @@ pub fn nonce() -> Result<String, NodeError> {
     Ok(hex(&bytes))
 }
 
-/// The node's own addresses, without loopback and link-local ones; IPv4 first.
+/// Returns the node's IP addresses, IPv4 first, without loopback and link-local addresses.
 pub fn addresses() -> Result<Vec<IpAddr>, NodeError> {
     let v4 = local_v4(&read(Path::new("/proc/net/fib_trie"))?);
     // The file is absent when IPv6 is switched off.
@@ -170,10 +169,10 @@ fn parse_id(text: &str) -> Option<[u8; 16]> {
     u128::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(u128::to_be_bytes)
 }
 
-/// `sd_id128_get_machine_app_specific(3)`: HMAC-SHA256 of the application id, keyed by the machine
-/// id, cut to 128 bits and marked as a random (version 4) UUID.
+/// Implements `sd_id128_get_machine_app_specific(3)`: the HMAC-SHA256 of the application id, keyed
+/// by the machine id, truncated to 128 bits and marked as a random (version 4) UUID.
 fn app_specific(machine: [u8; 16], application: [u8; 16]) -> String {
-    // A key of any length will do for HMAC; 16 bytes never fail.
+    // HMAC accepts keys of any length, so this cannot fail.
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(&machine) else { return String::new() };
     mac.update(&application);
     let mut id: [u8; 16] = [0; 16];
@@ -183,7 +182,7 @@ fn app_specific(machine: [u8; 16], application: [u8; 16]) -> String {
     hex(&id)
 }
 
-/// Addresses that `/proc/net/fib_trie` calls `/32 host LOCAL`.
+/// Returns the addresses that `/proc/net/fib_trie` marks as `/32 host LOCAL`.
 fn local_v4(fib_trie: &str) -> BTreeSet<Ipv4Addr> {
     let mut last = None;
     let mut found = BTreeSet::new();
@@ -197,7 +196,7 @@ fn local_v4(fib_trie: &str) -> BTreeSet<Ipv4Addr> {
     found
 }
 
-/// Addresses of global scope (`00`) in `/proc/net/if_inet6`.
+/// Returns the addresses with global scope (`00`) in `/proc/net/if_inet6`.
 fn global_v6(if_inet6: &str) -> BTreeSet<Ipv6Addr> {
     let parse = |line: &str| {
         let mut columns = line.split_whitespace();

@@ -1,4 +1,4 @@
-//! Reads os-release(5).
+//! Identifies the Linux distribution from os-release(5).
 
 use std::{fs, path::Path};
 
@@ -6,13 +6,14 @@ use lockkeeper_core::packages::choice::Distribution;
 
 use super::layout::Layout;
 
-/// This machine's distribution.
+/// Returns the distribution of the running system.
 #[must_use]
 pub fn this_distribution() -> Distribution {
     distribution(&Layout::system(Path::new("/nonexistent")))
 }
 
-/// What runs there, by the places of os-release(5).
+/// Returns the distribution of the system in `layout`, from the standard locations of
+/// os-release(5).
 #[must_use]
 pub fn distribution(layout: &Layout) -> Distribution {
     let read = |path| fs::read_to_string(layout.at(path)).ok();

@@ -1,4 +1,5 @@
-//! The power supply, as the kernel says it in `/sys/class/power_supply`.
+//! Detects from `/sys/class/power_supply` whether the machine is running on battery, which can
+//! block a cycle.
 
 use std::{
     fs, io,
@@ -7,12 +8,11 @@ use std::{
 
 use lockkeeper_core::workloads::health::Evidence;
 
-/// Where the kernel lists what supplies the machine.
+/// The sysfs directory that lists the machine's power supplies.
 pub const SUPPLIES: &str = "/sys/class/power_supply";
 
-/// *Yes*: the machine runs on battery, which is: nothing that supplies it is plugged in, and a battery of
-/// its own is discharging. A machine without a battery does not. Batteries of mice and the like
-/// (`scope` is `Device`) do not count.
+/// Returns *yes* if no external power supply is online and one of the machine's batteries is
+/// discharging. Batteries of peripherals such as mice (`scope` is `Device`) do not count.
 #[must_use]
 pub fn on_battery(supplies: &Path) -> Evidence {
     match discharging(supplies) {
@@ -22,7 +22,7 @@ pub fn on_battery(supplies: &Path) -> Evidence {
     }
 }
 
-/// The battery that the machine runs on, if it does.
+/// Returns the name of the discharging battery, if the machine is running on battery.
 fn discharging(supplies: &Path) -> io::Result<Option<String>> {
     let mut found = None;
     for supply in list(supplies)? {
@@ -41,7 +41,7 @@ fn discharging(supplies: &Path) -> io::Result<Option<String>> {
     Ok(found)
 }
 
-/// Each supply, in the order of names.
+/// Returns the directory of each power supply, sorted by name.
 fn list(supplies: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(supplies) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -53,12 +53,13 @@ fn list(supplies: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// What a file of one line says; `None` where there is none, or the supply has just gone.
+/// Reads a sysfs attribute. Returns `None` if it does not exist, or the power supply has just been
+/// removed.
 fn attribute(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim_end().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // The kernel's word for what has gone, or says nothing now.
+        // ENODEV and ENODATA: the device is gone, or has no value at the moment.
         Err(error) if matches!(error.raw_os_error(), Some(19 | 61)) => Ok(None),
         Err(error) => Err(error),
     }

@@ -1,5 +1,5 @@
-//! Reads `/proc` for processes that delay an update. Any user can choose the command line of their own
-//! processes and lock any file that they may read, so the owner of a process is checked, too.
+//! Scans `/proc` for processes that delay an update. Any user can choose the command line of their
+//! own processes and lock any file that they can read, so the owner of each process is checked too.
 
 use std::{
     fs::{self, File},
@@ -14,13 +14,14 @@ use lockkeeper_core::workloads::{work::Process, wrapped};
 use super::accounts::Credentials;
 use crate::boot;
 
-/// Ticks a second in which the kernel tells times (`USER_HZ`): 100 on all but Alpha and Itanium.
+/// The clock ticks per second in which `/proc` reports times. It is 100 on every architecture
+/// except Alpha and Itanium.
 const HERTZ: u64 = 100;
 
-/// No more of a command line is read.
+/// At most this many bytes of a process's command line are read.
 const MAX_COMMAND_BYTES: u64 = 64 << 10;
 
-/// The Compose commands that are changing containers now, of the users that `trusted` accepts.
+/// Returns the running Compose commands that change containers, if `trusted` accepts their owner.
 pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Process>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -46,7 +47,7 @@ pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Pro
     Ok(found)
 }
 
-/// Whether a process of root holds a flock(2) on the file that `file` has open.
+/// Returns whether a process owned by root holds a flock(2) on `file`.
 ///
 /// `/proc/locks` cannot tell: it names the process that took the lock, and in a shell script that is a
 /// `flock` command that has ended.
@@ -76,7 +77,8 @@ fn started(folder: &Path) -> io::Result<Option<Timestamp>> {
     Ok(kernel.checked_add(after).ok())
 }
 
-/// When it was started, in ticks since the kernel was: the 22nd value. The second may have spaces.
+/// Returns a process's start time in ticks since boot, which is field 22 of `/proc/PID/stat`. Field
+/// 2, the command name, may contain spaces.
 fn ticks(stat: &str) -> Option<u64> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
 }

@@ -1,9 +1,9 @@
-//! Files that somebody who is not root cannot read.
+//! Suggests how to fix the permissions of a file that an unprivileged user cannot read.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
-/// The command after which a user can read `file`, if something keeps him from it: the file's own mode, or that
-/// of a folder above it. `ids`: the user's and his group's, where they are known.
+/// Returns a `chmod` command if the mode of `file`, or of a parent directory, prevents a user from
+/// reading it. `ids` are the user's uid and gid, if known.
 #[must_use]
 pub fn cure(file: &Path, ids: Option<(u32, u32)>) -> Option<String> {
     let lacks = |path: &Path, bit: u32| {

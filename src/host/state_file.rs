@@ -1,4 +1,5 @@
-//! JSON documents that survive a power cut: written beside the old one, synced, renamed over it.
+//! Reads and writes JSON state files that survive a power cut. A new version is written next to the
+//! old one, synced, and renamed over it.
 
 use std::{
     fs::{self, File},
@@ -13,36 +14,32 @@ use rustix::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A document that could not be written or read. The file holds the old document or the new one,
-/// never a part.
+/// A state file could not be written or read. After a failed write, the file holds either the old
+/// or the new document, never a partial one.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// `write`, `read`, `remove`.
+        /// The operation that failed: `write`, `read` or `remove`.
         what: &'static str,
-        /// The document.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// It is not the document it should be.
+    /// The file is not valid JSON of the expected shape.
     #[error("{path} is damaged")]
     Damaged {
-        /// The document.
         path: PathBuf,
-        /// What the parser said.
         source: serde_json::Error,
     },
-    /// A newer lockkeeper wrote it; to guess at its meaning could lose what it says.
-    #[error("{path} has schema {found}, this lockkeeper reads up to {newest}")]
+    /// A newer lockkeeper wrote the file. It is rejected, because guessing at its meaning could
+    /// lose data.
+    #[error("{path} has schema {found}, but this version of lockkeeper only reads schemas up to {newest}")]
     Newer {
-        /// The document.
         path: PathBuf,
-        /// Its schema.
+        /// The schema version in the file.
         found: u64,
-        /// The newest schema this program knows.
+        /// The newest schema version that this program supports.
         newest: u32,
     },
 }
@@ -51,10 +48,10 @@ fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateFileErr
     move |source| StateFileError::Io { what, path: path.to_owned(), source }
 }
 
-/// Writes `document` durably: when this returns, a power cut cannot take it away; when it fails or
-/// is cut off, the old document is still there.
+/// Writes `document` atomically and durably. Once this returns, the document survives a power cut.
+/// If it fails or is interrupted, the old document is intact.
 ///
-/// The document carries its own `schema` (a number) at the top level, see [`read`].
+/// The document must have a numeric `schema` field at the top level, see [`read`].
 pub fn write<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
@@ -62,8 +59,8 @@ pub fn write<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileErr
     replace(path, &text, 0o640).map_err(io("write", path))
 }
 
-/// The same for a document that changes often, and must go on doing so on a full disk: the next version has
-/// its room already, in the file that holds the one before.
+/// Writes a document that changes often and must stay writable on a full disk. Each version
+/// overwrites a spare file that is already allocated, which is then swapped with the current file.
 pub fn write_in_place<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
@@ -71,7 +68,8 @@ pub fn write_in_place<T: Serialize>(path: &Path, document: &T) -> Result<(), Sta
     exchange(path, text).map_err(io("write", path))
 }
 
-/// A document has room to grow to this, or to twice its size.
+/// A spare file is padded to twice the document's size, and at least to this size, so that the
+/// document can grow.
 const ROOM: usize = 16 << 10;
 
 fn exchange(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
@@ -81,7 +79,7 @@ fn exchange(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(false).mode(0o640).open(&spare)?;
     let had = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    // Blanks behind a document mean nothing; a shorter file would lose its room.
+    // Pad with spaces, which JSON ignores. Truncating the file would give up its allocated blocks.
     let wanted = if text.len() <= had { had } else { (text.len() * 2).max(ROOM) };
     text.resize(wanted, b' ');
     if let Err(error) = file.write_all(&text) {
@@ -92,14 +90,14 @@ fn exchange(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
     }
     file.sync_all()?;
     match renameat_with(CWD, &spare, CWD, path, RenameFlags::EXCHANGE) {
-        // There was none yet, or the file system has no such thing.
+        // The target does not exist yet, or the file system does not support `RENAME_EXCHANGE`.
         Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS) => fs::rename(&spare, path)?,
         exchanged => exchanged?,
     }
     sync_dir(path)
 }
 
-/// Keeps some room in a folder for [`write`], which takes it when the disk is full.
+/// Reserves some disk space in `dir`, which [`write`] releases when the disk is full.
 pub fn reserve(folder: &Path) {
     let path = folder.join(RESERVE);
     if path.exists() {
@@ -111,21 +109,22 @@ pub fn reserve(folder: &Path) {
     });
     if let Err(error) = made {
         let _ = fs::remove_file(&path);
-        tracing::debug!("no room is kept in {}: {error}", folder.display());
+        tracing::debug!("cannot reserve disk space in {}: {error}", folder.display());
     }
 }
 
 const RESERVE: &str = ".reserve";
 const RESERVED: u64 = 128 << 10;
 
-/// Gives back what was kept for the folder of a document, or one above it; whether there was anything.
+/// Releases the disk space reserved in the directory of `path`, or in a nearby parent. Returns
+/// whether there was any.
 #[must_use]
 pub fn give_way(path: &Path) -> bool {
     let folders = path.ancestors().skip(1).take(4);
     folders.map(|folder| folder.join(RESERVE)).any(|reserve| fs::remove_file(reserve).is_ok())
 }
 
-/// Is there no room left, or may nothing be written at all?
+/// Returns whether the error means that the disk is full, over quota or read-only.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
@@ -133,14 +132,15 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 impl StateFileError {
-    /// Whether it could not be written for lack of room.
+    /// Returns whether a write failed because the disk is full, over quota or read-only.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { what: "write", source, .. } if is_full(source))
     }
 }
 
-/// Reads a document; `None` when there is none. `newest`: the newest schema the caller understands.
+/// Reads a state file, or returns `None` if it does not exist. `newest` is the newest schema
+/// version that the caller supports.
 pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, StateFileError> {
     let text = match fs::read(path) {
         Ok(text) => text,
@@ -155,7 +155,7 @@ pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, 
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
-/// Removes a document durably; it need not exist.
+/// Removes a state file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> Result<(), StateFileError> {
     match fs::remove_file(path) {
         Ok(()) => sync_dir(path).map_err(io("remove", path)),
@@ -169,7 +169,8 @@ struct Header {
     schema: u64,
 }
 
-/// One fixed name: what a power cut leaves behind is overwritten by the next write.
+/// Returns the temporary file for `path`. The name is fixed, so the next write overwrites any
+/// leftover from a power cut.
 fn temporary(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -177,7 +178,8 @@ fn temporary(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Puts `text` in place of a file durably, and never half written. `mode`: of a file newly made.
+/// Replaces a file's content with `text`, atomically and durably. `mode` sets the permissions of
+/// the new file.
 pub fn replace(path: &Path, mut text: &[u8], mode: u32) -> io::Result<()> {
     let whole = text;
     match replace_from(path, &mut text, mode) {
@@ -186,7 +188,7 @@ pub fn replace(path: &Path, mut text: &[u8], mode: u32) -> io::Result<()> {
     }
 }
 
-/// The same with all that can be read of `source`.
+/// Like [`replace`], but takes the content from a reader.
 pub fn replace_from(path: &Path, source: &mut impl Read, mode: u32) -> io::Result<()> {
     let temporary = temporary(path);
     let mut file =
@@ -197,7 +199,7 @@ pub fn replace_from(path: &Path, source: &mut impl Read, mode: u32) -> io::Resul
     sync_dir(path)
 }
 
-/// Makes durable that a file is in its folder, or is not.
+/// Syncs the parent directory of `path`, which makes the file's creation or removal durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     let dir = match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
@@ -261,7 +263,7 @@ mod tests {
         for text in ["four", &"x".repeat(ROOM - 100), "five"] {
             write_in_place(&path, &doc(text)).unwrap();
             assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc(text));
-            assert_eq!(files(), before, "another file was made, or one has another size");
+            assert_eq!(files(), before, "a file was created or changed its size");
         }
     }
 
@@ -282,7 +284,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         write(&path, &doc("old")).unwrap();
-        // The temporary's name is taken by a folder: the write cannot begin.
+        // A directory in place of the temporary file makes the write fail.
         fs::create_dir(temporary(&path)).unwrap();
         let error = write(&path, &doc("new")).unwrap_err();
         assert!(matches!(error, StateFileError::Io { what: "write", .. }), "{error:?}");

@@ -1,4 +1,4 @@
-//! The arguments with which `systemd-run` runs a command in a transient unit.
+//! Builds the arguments for running a command in a transient unit with `systemd-run`.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-/// For `command` with its environment and directory, stopped after `limit`.
+/// Returns the `systemd-run` arguments that run `command` with its environment and working
+/// directory, and stop it after `limit`.
 pub fn arguments(command: &Command, limit: Duration) -> Vec<OsString> {
     let option = |name: &str, value: &OsStr| [OsStr::new(name), value].join(OsStr::new("="));
     let mut all = Vec::from(["--quiet", "--collect", "--pipe", "--wait"].map(OsString::from));

@@ -1,4 +1,5 @@
-//! Whether a program is root's alone: nobody else can change it, or put another in its place.
+//! Checks that only root can modify or replace a file, before root executes it or relies on its
+//! content.
 
 use std::{
     collections::VecDeque,
@@ -9,14 +10,13 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// As many links as the kernel follows.
+/// The kernel's limit on symlinks followed in one path.
 const MOST_LINKS: u32 = 40;
-/// Others may write.
+/// The mode bits that let the group or other users write.
 const WRITABLE: u32 = 0o022;
 
 /// Why root must not run or rely on a file. Each path is the one at fault, which may be a parent directory.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Untrusted {
     #[error("{} is not executable", .0.display())]
     NotExecutable(PathBuf),
@@ -24,7 +24,7 @@ pub enum Untrusted {
     NotAFile(PathBuf),
     #[error("{} leads through too many links", .0.display())]
     TooManyLinks(PathBuf),
-    #[error("{} cannot be looked at: {source}", path.display())]
+    #[error("cannot inspect {}: {source}", path.display())]
     Inspect { path: PathBuf, source: io::Error },
     #[error("{} belongs to user {owner}, not to root", path.display())]
     Owner { path: PathBuf, owner: u32 },
@@ -32,8 +32,7 @@ pub enum Untrusted {
     Writable(PathBuf),
 }
 
-/// The program that `path`, below `root`, leads to, if it can be executed and nobody else has a say in
-/// what is executed, as with [`trusted_file`]. Otherwise: why not.
+/// Resolves `path` under `root` like [`trusted_file`], and also checks that the file is executable.
 pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let program = trusted_file(root, path)?;
     if look(&program)?.permissions().mode() & 0o111 == 0 {
@@ -42,15 +41,16 @@ pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     Ok(program)
 }
 
-/// The file that `path`, below `root`, leads to, if nobody else can change it or put another in its
-/// place: the file, each folder on the way to it and each link belong to root (or to who we are), and are
-/// not writable for others. Otherwise: why not.
+/// Resolves `path` under `root`, and checks that no other user can modify or replace the file. The
+/// file, and every directory and symlink on the way to it, must belong to root or the effective
+/// user, and must not be writable by others.
 pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let file = walk(root, path)?;
     if look(&file)?.is_file() { Ok(file) } else { Err(Untrusted::NotAFile(file)) }
 }
 
-/// Follows `path`, looking at everything on the way. The answer has no link in it.
+/// Resolves `path` one component at a time, checking the owner and mode of each. The result
+/// contains no symlinks.
 fn walk(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
     let (mut at, mut links) = (root.to_owned(), 0);
     check(&at, &look(&at)?)?;
@@ -100,7 +100,8 @@ fn unseen(path: &Path, source: io::Error) -> Untrusted {
     Untrusted::Inspect { path: path.into(), source }
 }
 
-/// A link has no permissions of its own.
+/// Checks the owner and mode of one path component. A symlink's mode is ignored, because it has no
+/// effect.
 fn check(path: &Path, found: &Metadata) -> Result<(), Untrusted> {
     let owner = found.uid();
     if owner != 0 && owner != rustix::process::geteuid().as_raw() {
@@ -181,7 +182,8 @@ mod tests {
         tree.chmod("opt", 0o755);
         tree.chmod("etc/d", 0o757);
         assert!(refused(&tree, "etc/d/check").starts_with("etc/d can be written by others"));
-        // A link on the way, in a folder of others, that leads to a good program.
+        // The path leads to a trusted program, but through a symlink in a directory that others can
+        // write to.
         tree.chmod("etc/d", 0o755);
         fs::create_dir(tree.0.path().join("shared")).unwrap();
         tree.link("shared/there", "/opt/check");
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn what_belongs_to_another_user_is_refused() {
         let tree = Tree::new();
-        // Only root can give files away.
+        // Only root can change a file's owner.
         if std::os::unix::fs::chown(tree.0.path().join("opt"), Some(12345), None).is_err() {
             assert_ne!(rustix::process::geteuid().as_raw(), 0);
             return;
