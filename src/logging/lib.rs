@@ -1,4 +1,5 @@
-//! Log lines on standard error: with journald priorities under systemd, plain elsewhere.
+//! Sets up logging to standard error for all lockkeeper programs. Under systemd, each line starts
+//! with a journald priority; elsewhere, with the level's name.
 
 use std::fmt;
 
@@ -10,21 +11,20 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-/// Level used when none is asked for.
+/// The log filter used when `LOCKKEEPER_LOG` is not set.
 pub(crate) const DEFAULT: &str = "info";
 
 /// The logger could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The filter is not one.
+    /// `LOCKKEEPER_LOG` does not contain a valid filter.
     #[error("LOCKKEEPER_LOG: \"{text}\" is not a log filter (try info, debug, lockkeeper=debug)")]
     Filter {
-        /// What was asked for.
+        /// The value of `LOCKKEEPER_LOG`.
         text: String,
-        /// Why it is refused.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// There is a logger already.
+    /// A global logger has already been installed.
     #[error("logging is already set up")]
     Twice,
 }
@@ -57,7 +57,8 @@ where
     Ok(lines.finish().with(filter))
 }
 
-/// Drops empty directives, and translates the module paths of version 0.1, which was one crate.
+/// Drops empty directives from a log filter, and translates the module paths of version 0.1, which
+/// was a single crate.
 fn normalize(filter: &str) -> String {
     let directives: Vec<&str> =
         filter.split(',').filter(|directive| !directive.is_empty()).collect();
@@ -69,8 +70,8 @@ fn normalize(filter: &str) -> String {
         .replace("lockkeeper::", "lockkeeper_")
 }
 
-/// One event: `message key=value` lines, each with its priority when it goes to the journal (which
-/// keeps the time itself, and takes every line for an entry of its own).
+/// Formats a log event as `message key=value`. The journal adds timestamps itself and treats each
+/// line as a separate entry, so every line gets its own priority prefix.
 enum Line {
     Journal,
     Plain,
@@ -100,7 +101,7 @@ where
     }
 }
 
-/// syslog priority of a level, see `sd-daemon(3)`.
+/// Returns the syslog priority of a log level, see `sd-daemon(3)`.
 fn priority(level: Level) -> u8 {
     match level {
         Level::ERROR => 3,
