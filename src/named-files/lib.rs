@@ -1,5 +1,6 @@
-//! Tests the files that the configuration names (certificates, tokens, URLs, templates) as the user who will
-//! read them, with the code that will use them. For `rebootctl config check`, `doctor` and the hub's check.
+//! Validates the files that the configuration refers to (certificates, tokens, URLs, templates).
+//! Each file is opened as the user who will read it, and parsed with the code that will use it.
+//! Used by `rebootctl config check`, `rebootctl doctor` and the hub's configuration check.
 
 use std::{
     fs::{self, File},
@@ -19,10 +20,10 @@ use lockkeeper_http as http;
 use lockkeeper_lock::etcd::Access;
 use lockkeeper_notify as notify;
 
-/// A service of ours that reads files without root.
+/// A lockkeeper service that reads configured files as an unprivileged user.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
-    /// The account it runs under; its group has the same name.
+    /// The account that the service runs as. Its group has the same name.
     pub user: &'static str,
     unit: &'static str,
     /// Directories that the unit's sandbox hides.
@@ -30,25 +31,27 @@ pub struct Service {
 }
 
 const HOME_AND_TMP: &[&str] = &["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
-/// The agent.
+/// The agent's service, `lockkeeperd`.
 pub const AGENT: Service =
     Service { user: "lockkeeper", unit: "lockkeeperd.service", hidden: HOME_AND_TMP };
-/// The hub.
+/// The hub's service, `lockkeeper-hub`.
 pub const HUB: Service =
     Service { user: "lockkeeper-hub", unit: "lockkeeper-hub.service", hidden: HOME_AND_TMP };
 const PROBE: Service =
     Service { user: "lockkeeper", unit: "lockkeeper-ask-.service", hidden: &["/tmp", "/var/tmp"] };
 
-/// Stands in the place of a key for the configuration files themselves.
+/// The label used instead of a configuration key for problems with the configuration files
+/// themselves.
 const CONFIGURATION: &str = "configuration";
 
-/// Tests the content of a readable file.
+/// A function that validates the content of a readable file.
 type Validate<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
 
-/// One line for each file that the agent or a probe cannot read or use. Files of other strategies are skipped.
+/// Returns one message for each file that the agent or an HTTP probe cannot read or use. Files that
+/// only other strategies need are skipped.
 ///
 /// # Errors
-/// If this process cannot take on the ids in `agent`.
+/// Fails if this process cannot switch to the user and group ids in `agent`.
 pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<String>> {
     let settings = &loaded.settings;
     agent.run_as(|| {
@@ -96,10 +99,12 @@ pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<St
     })
 }
 
-/// The same for the hub, whose configuration is in `file`. The hub validates its own tokens and certificate.
+/// Returns one message for each file that the hub cannot read or use, including its configuration
+/// `file`. The hub's own tokens and certificate are only checked for readability, because the hub
+/// validates them itself.
 ///
 /// # Errors
-/// If this process cannot take on the ids in `user`.
+/// Fails if this process cannot switch to the user and group ids in `user`.
 pub fn hub_problems(file: &Path, hub: &Hub, user: &Credentials) -> io::Result<Vec<String>> {
     user.run_as(|| {
         let mut report = Report::new(HUB);
@@ -125,7 +130,7 @@ pub fn hub_problems(file: &Path, hub: &Hub, user: &Credentials) -> io::Result<Ve
 /// Collects the problems with the files of one service.
 struct Report {
     service: Service,
-    /// One line for each file, beginning with its configuration key.
+    /// One message for each unusable file, starting with its configuration key.
     problems: Vec<String>,
 }
 
@@ -134,7 +139,8 @@ impl Report {
         Self { service, problems: Vec::new() }
     }
 
-    /// Tests the file of `key`, if one is set. Returns whether it is usable.
+    /// Checks the file that the configuration key `key` refers to. Returns `true` if the file is
+    /// usable or the key is not set.
     fn file(&mut self, key: &str, path: Option<&Path>, validate: Validate<'_>) -> bool {
         let Some(path) = path else { return true };
         let result = self.service.can_read(key, path).and_then(|()| validate(path));
@@ -182,7 +188,8 @@ impl Service {
             (Ok(Some(_)), None) => Ok(()),
             (Ok(None), None) => Err(format!("{shown} is not a regular file")),
             (Err(error), None) if error.kind() == ErrorKind::PermissionDenied => {
-                // The other files may hold secrets, and must not become readable by everybody.
+                // Suggest world-readable permissions only for configuration files. Other files may
+                // hold secrets.
                 let open_to_all = readable::cure(path, node::user_and_group(user));
                 let fix = open_to_all.filter(|_| key == CONFIGURATION).unwrap_or_else(|| {
                     format!("chgrp {user} {shown}; chmod g+r {shown}; and let that group enter its directory")
@@ -193,7 +200,8 @@ impl Service {
         }
     }
 
-    /// The directory in which the shipped sandbox hides `path`. An overridden unit may show it.
+    /// Returns the directory containing `path` that the unit's default sandbox hides, if any.
+    /// Returns `None` if the unit has local overrides, which may make the path visible.
     fn hiding(self, path: &Path) -> Option<&'static str> {
         let overrides = [self.unit.to_owned(), format!("{}.d", self.unit)];
         if overrides.iter().any(|name| Path::new("/etc/systemd/system").join(name).exists()) {
