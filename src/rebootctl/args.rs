@@ -1,4 +1,5 @@
-//! The command line.
+//! The command-line arguments of `rebootctl`. The doc comments in this file are the text of
+//! `--help`, and the manual pages and shell completions are generated from them.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -18,302 +19,311 @@ use super::{
 #[derive(Debug, Parser)]
 #[command(name = "rebootctl", version, propagate_version = true)]
 pub struct Args {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The commands.
+/// The subcommands of `rebootctl`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show who holds the lock, and what this machine is doing.
+    /// Show which machines hold the reboot lock, and what this machine is doing.
     Status(StatusArgs),
-    /// Say why this machine is, or is not, being updated or rebooted.
+    /// Explain why this machine is, or is not, being updated or rebooted.
     Explain {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Say whether this machine passed its health checks after the last update or reboot. If not, name what
-    /// fails and exit with 1.
+    /// Report whether this machine passed its health checks after the last update or reboot. If
+    /// not, name the failures and exit with 1.
     Healthy {
         /// Wait up to this long for the result ("10m").
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
         wait: Duration,
-        /// Do not wait for a reboot that was asked for and has not begun.
+        /// Do not wait for a reboot that has been requested but has not started.
         #[arg(long)]
         this_boot: bool,
     },
-    /// Look for updates now, and stage what is found.
+    /// Check for updates now, and stage them: download and verify them without installing.
     #[command(visible_alias = "stage")]
     Check {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show what the last check has staged, what it kept back, and why.
+    /// Show the staged update, and which packages are kept back and why.
     Plan {
-        /// Show the changelogs of the staged packages, or of one.
+        /// Show the changelogs of all staged packages, or only that of PACKAGE.
         #[arg(long, value_name = "PACKAGE", num_args = 0..=1, default_missing_value = "")]
         changelog: Option<String>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// List services that use deleted or replaced files, and what will be done about each. Needs no agent;
-    /// only root sees all processes.
+    /// List services that use deleted or replaced files, and whether each needs a restart or a
+    /// reboot. Works without the agent; only root sees all processes.
     Stale {
         /// Print JSON.
         #[arg(long, conflicts_with = "names")]
         json: bool,
-        /// Print only the units' names, one per line, without asking systemd.
+        /// Print only the unit names, one per line, without querying systemd.
         #[arg(long)]
         names: bool,
     },
-    /// Show what a reboot would do to each service and container: it comes back by itself, lockkeeper starts
-    /// it, or it is lost. Exits with 1 if something would block an update.
+    /// Show what a reboot would do to each service and container: it comes back by itself,
+    /// lockkeeper starts it, or it is lost. Exits with 1 if something would block an update.
     Workloads {
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// List the hooks for each point of an update. Exits with 1 if one cannot be run.
+    /// List the hooks that run at each point of an update. Exits with 1 if a hook cannot be run.
     Hooks {
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Root of the configuration tree.
+        /// Root directory under which the configuration is read.
         #[arg(long, default_value = "/", hide = true)]
         config_root: PathBuf,
     },
-    /// Make one network probe of the configuration. The executor calls this.
+    /// Run one configured HTTP or TCP probe. For internal use by the executor.
     #[command(hide = true)]
     Probe {
-        /// The probe's name.
+        /// Name of the probe in the configuration.
         name: String,
-        /// Root of the configuration tree.
+        /// Root directory under which the configuration is read.
         #[arg(long, default_value = "/")]
         config_root: PathBuf,
     },
     /// Show the progress of staging and installing, until interrupted.
     Watch,
-    /// Install the staged update without waiting for a maintenance window, and reboot only if needed. Still
-    /// takes a slot, drains the machine and checks its health.
+    /// Install the staged update without waiting for a maintenance window, and reboot only if
+    /// needed. Still takes a lock slot, drains the machine and checks its health.
     Apply,
-    /// Roll back the last successful update: show what would change, then take a slot, drain, install the
-    /// earlier packages, reboot if needed, and check health.
+    /// Roll back the last successful update: show what would change, then take a lock slot, drain,
+    /// install the previous packages, reboot if needed, and check health.
     ///
-    /// The rolled-back versions are not installed again until `allow`. Exits with 1 if the rollback is
-    /// impossible, or was not requested.
+    /// The rolled-back versions are not installed again until you run `allow`. Exits with 1 if the
+    /// rollback is impossible, or if you do not confirm it.
     Rollback(RollbackArgs),
-    /// Reboot this machine in its turn: take a slot, apply what is staged, reboot, verify.
+    /// Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check
+    /// health.
     Reboot {
-        /// Do not wait for a maintenance window. Still waits for a slot.
+        /// Do not wait for a maintenance window. Still waits for a lock slot.
         #[arg(long)]
         now: bool,
     },
-    /// Reboot this machine in its turn and install nothing, to see what survives a reboot: `explain` says
-    /// afterwards what did not come back.
+    /// Request a coordinated reboot that installs nothing, to test what survives a reboot.
+    /// Afterwards, `explain` lists the workloads that did not come back.
     Rehearse {
-        /// Do not wait for a maintenance window. Still waits for a slot.
+        /// Do not wait for a maintenance window. Still waits for a lock slot.
         #[arg(long)]
         now: bool,
     },
-    /// Run a command in this machine's turn: take a slot, drain, run it, check health, give the slot back.
+    /// Run a command under the reboot lock: take a slot, drain the machine, run the command, check
+    /// health, and release the slot.
     ///
-    /// Does not wait for a maintenance window. Exits with the command's code, or with 1 if the machine did
-    /// not get its turn or is not healthy afterwards.
+    /// Does not wait for a maintenance window. Exits with the command's exit code, or with 1 if the
+    /// machine did not get a slot or is not healthy afterwards.
     Run {
-        /// What other machines are told (default: the program's name).
+        /// Reason for holding the slot, visible to the whole fleet (default: the program's name).
         #[arg(long)]
         reason: Option<String>,
-        /// Give up if the command cannot begin within this time ("30m").
+        /// Give up if the command cannot start within this time ("30m").
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         timeout: Option<Duration>,
-        /// The program and its arguments.
+        /// The program to run, and its arguments.
         #[arg(required = true, trailing_var_arg = true)]
         command: Vec<std::ffi::OsString>,
     },
-    /// Accept this machine's state after a failed update or reboot: ignore what is missing or failing, give
-    /// the slot back, and resume the group if this machine halted it.
+    /// Accept this machine's state after a failed update or reboot: ignore missing workloads and
+    /// failing checks, release the slot, and resume the group if this machine halted it.
     Accept {
-        /// Only these: services, containers or checks, as `explain` names them (default: everything).
+        /// Accept only these services, containers or checks, named as in `explain` (default: all).
         #[arg(value_name = "NAME")]
         names: Vec<String>,
-        /// Why; `explain` shows it afterwards.
+        /// Reason for accepting; `explain` shows it afterwards.
         #[arg(long, default_value = "")]
         reason: String,
-        /// Let the update that failed be tried here again.
+        /// Also allow the failed update to be tried again on this machine.
         #[arg(long)]
         allow: bool,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Cancel a requested reboot or rollback that has not begun.
+    /// Cancel a requested reboot or rollback that has not started.
     Cancel,
-    /// Try a failed or rolled-back release, plan, package or container image again, or confirm that an upgrade to a new
-    /// distribution release is complete. Then check for updates.
+    /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
+    /// or confirm that an upgrade to a new distribution release is complete. Then check for
+    /// updates.
     Allow {
-        /// The release's version, the plan's or image's first digits (as `explain` has them), the package's or
-        /// image's name, or the codename of the distribution's release ("trixie").
+        /// A release version, the first digits of a plan id or image digest (as shown by
+        /// `explain`), a package or image name, or the codename of a distribution release
+        /// ("trixie").
         #[arg(value_name = "VERSION|PLAN|PACKAGE|IMAGE|CODENAME")]
         name: String,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Act as if an update needed a reboot: run the whole cycle, in this machine's turn and window.
+    /// Act as if an update needed a reboot: run the full update cycle, once this machine has a
+    /// maintenance window and a lock slot.
     SendNeedReboot,
-    /// Take a slot of the reboot lock by hand, for this node or another.
+    /// Take a slot of the reboot lock manually, for this node or another.
     Lock {
-        /// Node: its id or the beginning of it, its host name, or its machine id (default: this node).
+        /// Node id, id prefix, host name or machine id (default: this node).
         id: Option<String>,
-        /// Why; shown to everyone who waits.
+        /// Reason for taking the slot; shown on machines that wait for it.
         #[arg(long, default_value = "locked by an admin")]
         reason: String,
-        /// How long the slot should be needed ("2h"): it is marked as overdue after that.
+        /// Expected time to hold the slot ("2h"); after that, the slot is marked as overdue.
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         expected: Option<Duration>,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Free a machine's slots, in all groups or in one. A running installation goes on, but the machine will
-    /// not reboot. Check with `status` first that it is back, or gone for good.
+    /// Release a machine's lock slots, in all groups or in one. A running installation continues,
+    /// but the machine will not reboot. First check with `status` that the machine is back, or
+    /// permanently gone.
     Unlock {
-        /// Node: its id or the beginning of it, its host name, or its machine id (default: this node).
+        /// Node id, id prefix, host name or machine id (default: this node).
         id: Option<String>,
-        /// Why, for the history.
+        /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
         reason: String,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Change how many nodes may be down at once.
+    /// Set how many nodes of a group may be down at once.
     SetMax {
-        /// At least 1.
+        /// Number of lock slots; at least 1.
         max: u32,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Halt this machine's groups, or one: no machine gets a slot until `resume`. Fails if the halt would not
-    /// reach the fleet.
+    /// Halt updates and reboots in this machine's groups, or in one group: no machine gets a slot
+    /// until `resume`. Fails if the halt would not reach the rest of the fleet.
     Halt {
-        /// Why; shown to everyone.
+        /// Reason for the halt; shown on every machine of the group.
         #[arg(long)]
         reason: String,
-        /// End the halt by itself after this time ("2d"), by the lock store's clock.
+        /// Lift the halt automatically after this time ("2d"), measured by the lock store's clock.
         #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
         lasts: Option<Duration>,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Lift a halt of this machine's groups, or of one, and print which halts remain. An admin's halt is
-    /// lifted first; the halt of a failed update only if there is no other.
+    /// Lift a halt of this machine's groups, or of one group, and print the halts that remain. An
+    /// administrator's halt is lifted first; a halt caused by a failed update is lifted only if
+    /// there is no other.
     Resume {
-        /// Why, for the history.
+        /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
         reason: String,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// List the machines that wait for a slot, in order.
+    /// List the machines that are waiting for a lock slot, in queue order.
     Queue {
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Show who locked, unlocked or halted what, and why.
+    /// Show a group's history of locks, unlocks and halts, with who made each change and why.
     History {
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// All nodes of the fleet and what each does.
+    /// List the nodes of the fleet and what each is doing.
     Nodes {
-        /// Which machines, and how.
+        /// Options that filter, sort and format the list.
         #[command(flatten)]
         listing: Listing,
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Forecast which machines will be out of service when.
+    /// Forecast which machines will be out of service, and when.
     Forecast {
-        /// How far to look ahead: a duration ("3d") or a time ("2027-01-08 18:00").
+        /// End of the forecast: a duration ("3d") or a time ("2027-01-08 18:00").
         #[arg(long, value_name = "WHEN", default_value = "24h")]
         until: Until,
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Which lock.
+        /// Options that select the lock.
         #[command(flatten)]
         target: Target,
     },
-    /// Print this machine's metrics for Prometheus.
+    /// Print this machine's metrics in the Prometheus text format.
     Metrics,
-    /// Test the configured webhook, mail and ping. Exits with 1 if one of them fails.
+    /// Test the configured notifications: webhook, mail and ping. Exits with 1 if one of them
+    /// fails.
     Notify {
         /// Send a test message now.
         #[arg(long, required = true)]
         test: bool,
     },
-    /// Remove this machine from its fleet: stop the agent, give back its slot and its place in the queue, and
-    /// delete its record. Starting the agent joins again. Exits with 1, and keeps the slot, if an update is
-    /// half done.
+    /// Remove this machine from its fleet: stop the agent, release its slot and its place in the
+    /// queue, and delete its node record. The machine rejoins when the agent starts again. Exits
+    /// with 1, and keeps the slot, if an update is unfinished.
     Leave,
-    /// Find problems with this machine, the lock and etcd, and say how to fix them. Exits with 6 if something
-    /// needs attention.
+    /// Diagnose problems with this machine, the lock and etcd, and suggest fixes. Exits with 6 if
+    /// something needs attention.
     Doctor {
         /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Root of the configuration tree, and of the system that is looked at.
+        /// Root directory of the configuration and of the system to inspect.
         #[arg(long, default_value = "/", hide = true)]
         config_root: PathBuf,
-        /// What apt reads before anything else.
+        /// Configuration file that apt reads first (`APT_CONFIG`).
         #[arg(long, value_name = "FILE", hide = true)]
         apt_config: Option<PathBuf>,
-        /// Which lock (default: this machine's, as configured).
+        /// Options that select the lock (default: the lock in this machine's configuration).
         #[command(flatten)]
         target: Target,
     },
-    /// Import another program's settings, or the limit and holders of its lock groups. A group that cannot be
-    /// imported whole is left unchanged. Safe to run again.
+    /// Import another program's settings, or the slot limits and holders of its lock groups. A
+    /// group that cannot be imported completely is left unchanged. Safe to run again.
     Migrate {
-        /// Which program.
+        /// The program to migrate from.
         #[command(subcommand)]
         from: Migration,
     },
-    /// Keep a load balancer's configuration in step with the machines in service, using confd's templates.
-    /// Runs until stopped.
+    /// Keep a load balancer's configuration in sync with the machines in service, using confd
+    /// templates. Runs until stopped.
     Balancer(BalancerArgs),
-    /// Manage image slots: whole systems that are booted once, and rolled back unless confirmed. Needs root.
+    /// Manage image slots: complete system images that are booted once, and rolled back unless
+    /// confirmed. Needs root.
     Slots(SlotsArgs),
     /// Create, publish and inspect release channels.
     Channel(ChannelArgs),
-    /// Show whether a maintenance window is open, and when the next ones are.
+    /// Show whether a maintenance window is open, and when the next ones open.
     Windows(WindowsArgs),
     /// Check or show the configuration.
     Config(ConfigArgs),
 }
 
 impl Command {
-    /// Whether it runs on and on, and logs what it does.
+    /// Returns whether the command is a long-running service, which needs logging to be set up.
     #[must_use]
     pub const fn is_a_service(&self) -> bool {
         matches!(self, Self::Balancer(_))
@@ -329,100 +339,103 @@ pub struct StatusArgs {
     /// Print in another program's format.
     #[arg(long, value_enum)]
     pub format: Option<Format>,
-    /// Print the login message: at most two lines about a running or failed update, a halt or a pending
-    /// reboot. Usually empty.
+    /// Print the login message: at most two lines about a running or failed update, a halt or a
+    /// pending reboot. Usually prints nothing.
     #[arg(long, conflicts_with_all = ["json", "format", "endpoint", "group"])]
     pub brief: bool,
-    /// The lock to look at.
+    /// Options that select the lock.
     #[command(flatten)]
     pub target: Target,
 }
 
-/// Formats of other programs.
+/// Output formats that imitate other programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// As `locksmithctl status` prints it, byte for byte.
+    /// Exactly the output of `locksmithctl status`.
     Locksmith,
 }
 
-/// Which lock: the agent's, or one in etcd directly.
+/// Options that select the lock: the one that the local agent uses, or one that is accessed
+/// directly in etcd.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or
+    /// Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or
     /// https://HOST:PORT with --cacert.
     #[arg(long, value_name = "URL")]
     pub endpoint: Vec<String>,
-    /// Lock group (default: this node's, or "default" with --endpoint; where only one can be meant, this
-    /// node's first).
+    /// Lock group (default: this node's groups, or "default" with --endpoint; commands that act on
+    /// a single group use this node's first).
     #[arg(long)]
     pub group: Option<String>,
-    /// Key prefix, with --endpoint.
+    /// Prefix of lockkeeper's keys in etcd; needs --endpoint.
     #[arg(long, default_value = "/lockkeeper/v1", requires = "endpoint")]
     pub prefix: String,
-    /// TLS and user.
+    /// TLS and login options for etcd.
     #[command(flatten)]
     pub credentials: Credentials,
 }
 
-/// How etcd at `--endpoint` is shown who we are, and who it is.
+/// TLS and login options for the etcd at `--endpoint`.
 #[derive(Debug, clap::Args)]
 pub struct Credentials {
-    /// Certificate of the CA that signed etcd's, for https endpoints.
+    /// CA certificate for verifying etcd's certificate; needed for https endpoints.
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     pub cacert: Option<PathBuf>,
-    /// Client certificate, if etcd wants one.
+    /// Client certificate, if etcd requires one.
     #[arg(long, value_name = "FILE", requires_all = ["endpoint", "key"])]
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// Private key of the client certificate.
     #[arg(long, value_name = "FILE", requires_all = ["endpoint", "cert"])]
     pub key: Option<PathBuf>,
-    /// User of etcd.
+    /// User name for logging in to etcd.
     #[arg(long, value_name = "NAME", requires_all = ["endpoint", "password_file"])]
     pub user: Option<String>,
-    /// File with the user's password.
+    /// File that contains the etcd user's password.
     #[arg(long, value_name = "FILE", requires_all = ["endpoint", "user"])]
     pub password_file: Option<PathBuf>,
 }
 
-/// Where another program's lock is read from.
+/// The programs that `rebootctl migrate` can import from.
 #[derive(Debug, Subcommand)]
 pub enum Migration {
-    /// From locksmith (Flatcar's reboot manager): etcd's v2 API. Stop every locksmithd first.
+    /// Import the lock of locksmith (Flatcar's reboot manager) through etcd's v2 API. Stop every
+    /// locksmithd first.
     Locksmith(SourceArgs),
-    /// From airlock: etcd's v3 API. Stop airlock first.
+    /// Import the lock of airlock through etcd's v3 API. Stop airlock first.
     Airlock(SourceArgs),
-    /// From unattended-upgrades: writes what its configuration means as a file in
-    /// /etc/lockkeeper/conf.d, and lists what has no equivalent.
+    /// Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d,
+    /// and list the options that have no equivalent.
     UnattendedUpgrades(UnattendedArgs),
 }
 
-/// unattended-upgrades on this machine.
+/// Arguments of `migrate unattended-upgrades`.
 #[derive(Debug, clap::Args)]
 pub struct UnattendedArgs {
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Also disable unattended-upgrades, with a file in apt.conf.d that you can remove again.
+    /// Also disable unattended-upgrades, with a file in apt.conf.d; remove that file to enable it
+    /// again.
     #[arg(long)]
     pub switch_over: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    /// Root of the configuration tree.
+    /// Root directory under which the configuration is read and written.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
-    /// What apt reads before anything else.
+    /// Configuration file that apt reads first (`APT_CONFIG`).
     #[arg(long, value_name = "FILE", hide = true)]
     pub apt_config: Option<PathBuf>,
 }
 
-/// The other program's lock.
+/// Arguments of `migrate locksmith` and `migrate airlock`.
 #[derive(Debug, clap::Args)]
 pub struct SourceArgs {
-    /// The etcd of the other program (repeatable). It is only read.
+    /// Endpoint of the other program's etcd (repeatable). Its keys are only read.
     #[arg(long, value_name = "URL", required = true)]
     pub endpoint: Vec<String>,
-    /// Only this group (the one without a name is "default").
+    /// Import only this group (the unnamed group is called "default").
     #[arg(long)]
     pub group: Option<String>,
     /// Show what would be done, and change nothing.
@@ -431,37 +444,38 @@ pub struct SourceArgs {
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    /// TLS and user.
+    /// TLS and login options for etcd.
     #[command(flatten)]
     pub credentials: Credentials,
-    /// Root of the configuration tree.
+    /// Root directory under which the configuration is read.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
 }
 
-/// Which files are made, and of which keys.
+/// Arguments of `balancer`.
 #[derive(Debug, clap::Args)]
 pub struct BalancerArgs {
-    /// Folder with conf.d/*.toml and templates/.
+    /// confd directory, which contains conf.d/*.toml and templates/.
     #[arg(long, value_name = "DIR", default_value = "/etc/confd")]
     pub confdir: PathBuf,
-    /// Update the files once; exit with 1 if one cannot be updated.
+    /// Update the files once and exit; exits with 1 if a file cannot be updated.
     #[arg(long)]
     pub onetime: bool,
-    /// Accept values other than plain words. Anyone who can write those keys can then put anything into the
-    /// files.
+    /// Also use keys and values that contain spaces, quotes or other special characters. Anyone who
+    /// can write those keys can then inject arbitrary text into the files.
     #[arg(long)]
     pub any_values: bool,
-    /// Key prefix, instead of what each resource says.
+    /// Key prefix; overrides the prefix of each template resource.
     #[arg(long)]
     pub prefix: Option<String>,
-    /// The etcd to read (repeatable; default: the one in this machine's configuration).
+    /// Read from this etcd endpoint (repeatable; default: the endpoints in this machine's
+    /// configuration).
     #[arg(long, value_name = "URL")]
     pub endpoint: Vec<String>,
-    /// TLS and user.
+    /// TLS and login options for etcd.
     #[command(flatten)]
     pub credentials: Credentials,
-    /// Root of the configuration tree.
+    /// Root directory under which the configuration is read.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
 }

@@ -1,4 +1,5 @@
-//! `status --brief`: what whoever logs in should know of this machine. Pure.
+//! Formats `status --brief`, the login message about updates, halts and pending reboots. Performs
+//! no I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::StatusDoc;
@@ -9,12 +10,14 @@ use lockkeeper_core::{
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// More of a line would be the work of somebody who writes reasons into the lock.
+/// Lines are truncated to this length, because they quote reasons that other users wrote into the
+/// lock.
 const LONGEST: usize = 300;
-/// Phases in which the machine is as it always is.
+/// Phases in which no update or reboot has touched the machine yet.
 const AT_REST: [&str; 4] = ["steady", "probing", "queued", "leaving"];
 
-/// At most two lines, the more urgent first; nothing when there is nothing to say.
+/// Returns the login message: at most two lines, the more urgent first, or an empty string if
+/// nothing needs attention.
 #[must_use]
 pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
     let why = &doc.verdict;
@@ -27,7 +30,8 @@ pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         let all = [why].into_iter().chain(&doc.also);
         all.filter(move |verdict| verdict.is(word)).map(|verdict| verdict.text.clone()).next()
     };
-    // Where it stands below, once is enough.
+    // Verdicts that hold updates back. One that the pending-reboot line already quotes is dropped
+    // below.
     let waits = [
         Word::RollbackRefused,
         Word::NewRelease,
@@ -39,7 +43,7 @@ pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         Word::NoRoom,
     ]
     .map(said);
-    // A check may fail for a while.
+    // A failing check or download is mentioned only after a day, because short failures are normal.
     let long = |verdict: &&Verdict| {
         let since = verdict.since.is_some_and(|since| now.duration_since(since) > DAY);
         since && matches!(verdict.word(), Some(Word::CheckFailed | Word::StageFailed))
@@ -50,14 +54,15 @@ pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
         .find(long)
         .map(|verdict| format!("this machine gets no updates: {}", verdict.text));
     let reasons = match doc.reboot_needed.join(", ") {
-        none if none.is_empty() && doc.reboot_requested => Some("an admin asked for it".to_owned()),
+        none if none.is_empty() && doc.reboot_requested => Some("an administrator requested it".to_owned()),
         none if none.is_empty() => None,
         reasons => Some(reasons),
     };
     let reboot = reasons
         .filter(|_| is_at_rest)
-        .map(|reasons| format!("a reboot is pending ({reasons}), and not made yet: {}", why.text));
-    // The verdict of who is in the queue says so itself.
+        .map(|reasons| format!("a reboot is pending ({reasons}), but has not started: {}", why.text));
+    // Skip the locks' halts if the verdict already mentions the halt, as it does on a queued or
+    // failed machine.
     let halts = doc.locks.iter().filter(|_| !why.is(Word::Halted) && doc.phase != "failed");
     let halts = halts.filter_map(|lock| {
         let halt = lock.halt.as_ref()?;
@@ -78,7 +83,7 @@ pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
     lines.take(2).map(|text| line(&text)).collect()
 }
 
-/// One line of a terminal, whatever the text has in it.
+/// Formats `text` as a single terminal line: replaces control characters and limits the length.
 fn line(text: &str) -> String {
     let more = if text.chars().count() > LONGEST { "…" } else { "" };
     format!("lockkeeper: {}{more}\n", head(text, Replacement::Space, LONGEST))
@@ -143,15 +148,14 @@ mod tests {
     fn a_pending_reboot_is_said_with_why_it_is_not_made() {
         let mut pending = doc("steady", "window-closed", "the next window opens at 02:00");
         pending.reboot_needed = vec!["kernel 6.12".to_owned(), "dbus".to_owned()];
-        let said = "lockkeeper: a reboot is pending (kernel 6.12, dbus), and not made yet: the next \
-                    window opens at 02:00\n";
+        let said = "lockkeeper: a reboot is pending (kernel 6.12, dbus), but has not started: the next window opens at 02:00\n";
         assert_eq!(brief(&pending), said);
-        // It comes now: that is another sentence.
+        // Once the reboot has started, it is reported as under way instead of pending.
         pending.phase = "rebooting".to_owned();
         assert!(brief(&pending).starts_with("lockkeeper: an update or reboot is under way"));
         let mut asked = doc("queued", "queued", "after web-2");
         asked.reboot_requested = true;
-        assert!(brief(&asked).contains("(an admin asked for it)"), "{}", brief(&asked));
+        assert!(brief(&asked).contains("(an administrator requested it)"), "{}", brief(&asked));
     }
 
     #[test]

@@ -1,7 +1,9 @@
-//! A file that is made of keys: staged beside the old one, checked, put in its place, read by its program.
+//! Generates a configuration file from a confd template resource, for `rebootctl balancer`. The new
+//! file is staged next to the old one, tested with `check_cmd` and renamed into place; then
+//! `reload_cmd` runs.
 //!
-//! The last good file stays whatever goes wrong. That a program has yet to read the new one is written
-//! down before the file is there, so that a crash between the two is made good at the next start.
+//! The last good file stays in place on any error. A marker file records the pending reload before
+//! the rename, so that a crash between rename and reload is repaired at the next start.
 
 use std::{
     collections::BTreeMap,
@@ -20,65 +22,59 @@ use lockkeeper_host::{
 };
 use tokio::time::timeout;
 
-/// A command of a resource that takes longer has failed.
+/// Time limit for a resource's `check_cmd` or `reload_cmd`.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A file could not be brought up to date. The one that is there stays, and stays in force.
+/// Why a generated file could not be updated. The service keeps using its current configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
-    /// Something about a file.
+    /// A file operation failed.
     #[error("cannot {what} {path}")]
     File {
-        /// Done to it.
+        /// The failed operation, as a verb for the message: "read", "write".
         what: &'static str,
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// A template is wrong, or a key that it needs is not there.
+    /// A template is invalid, or needs a key that does not exist.
     #[error("{path}: {source}")]
     Template {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: TemplateError,
     },
-    /// A command said no.
+    /// `check_cmd` or `reload_cmd` failed.
     #[error("{dest}: {what} failed")]
     Command {
-        /// The file it is about.
+        /// Path of the generated file.
         dest: PathBuf,
-        /// `check_cmd` or `reload_cmd`.
+        /// Name of the setting that holds the command: `check_cmd` or `reload_cmd`.
         what: &'static str,
-        /// What it said.
         source: Box<CommandError>,
     },
-    /// A command did not end.
-    #[error("{dest}: {what} took longer than {} s", PATIENCE.as_secs())]
+    /// `check_cmd` or `reload_cmd` did not finish in time.
+    #[error("{dest}: {what} took longer than {} s", COMMAND_TIMEOUT.as_secs())]
     Late {
-        /// The file it is about.
+        /// Path of the generated file.
         dest: PathBuf,
-        /// `check_cmd` or `reload_cmd`.
+        /// Name of the setting that holds the command: `check_cmd` or `reload_cmd`.
         what: &'static str,
     },
 }
 
-/// What came of it.
+/// The result of successfully bringing a generated file up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivered {
-    /// The file was as it should be.
+    /// The file was already up to date.
     Same,
-    /// It is new, and was read.
+    /// The file was replaced, and `reload_cmd` succeeded.
     New,
-    /// It was as it should be, but had not been read yet; now it was.
+    /// The file was already up to date, and a reload left over from an earlier attempt has now
+    /// succeeded.
     Read,
 }
 
-/// Brings the file of a resource up to date with `keys`.
-///
-/// # Errors
-/// What went wrong. Called again, it goes on where it stopped.
+/// Renders the resource's template with `keys`, and replaces its destination file if that differs.
+/// After an error, calling this again continues where it stopped.
 pub async fn deliver(resource: &Resource, keys: &Keys) -> Result<Delivered, DeliveryError> {
     let text = fs::read_to_string(&resource.template)
         .map_err(|source| file("read", &resource.template, source))?;
@@ -108,14 +104,16 @@ pub async fn deliver(resource: &Resource, keys: &Keys) -> Result<Delivered, Deli
     Ok(Delivered::New)
 }
 
-/// A hidden file in the folder of `path`; no program includes those.
+/// Returns the path `.NAME.KIND` next to `path`. The file is hidden, so that a service's include
+/// patterns do not match it.
 #[must_use]
 pub fn beside(path: &Path, kind: &str) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.{kind}"))
 }
 
-/// Whether the file is there, with this content, mode and owner.
+/// Returns whether the destination file exists with this content and with the resource's mode and
+/// owner.
 fn is_so(resource: &Resource, text: &str) -> bool {
     let Ok(meta) = fs::metadata(&resource.dest) else { return false };
     fs::read(&resource.dest).is_ok_and(|found| found == text.as_bytes())
@@ -167,12 +165,12 @@ async fn shell(resource: &Resource, what: &'static str, line: &str) -> Result<()
         Ok(Err(source)) => {
             Err(DeliveryError::Command { dest: dest(), what, source: source.into() })
         }
-        Err(_late) => Err(DeliveryError::Late { dest: dest(), what }),
+        Err(_elapsed) => Err(DeliveryError::Late { dest: dest(), what }),
     }
 }
 
 fn sync_folder(of: &Path) -> Result<(), DeliveryError> {
-    sync_dir(of).map_err(|source| file("sync the folder of", of, source))
+    sync_dir(of).map_err(|source| file("sync the directory of", of, source))
 }
 
 fn file(what: &'static str, path: &Path, source: io::Error) -> DeliveryError {

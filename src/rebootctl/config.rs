@@ -1,4 +1,5 @@
-//! `rebootctl config check` and `rebootctl config show`.
+//! `rebootctl config check` and `rebootctl config show`: validate the configuration files, and
+//! print the effective settings.
 
 use std::{
     io::{self, Write},
@@ -11,54 +12,56 @@ use lockkeeper_host::accounts::Credentials;
 use lockkeeper_named_files as named_files;
 use serde_json::{Value, json};
 
-/// Origins are aligned behind lines up to this many characters.
+/// `--origin` comments are aligned after the longest line that has at most this many characters.
 const WIDEST: usize = 60;
 
-/// Look at the configuration
+/// Check or show the configuration
 #[derive(Args, Clone, Debug)]
 pub struct ConfigArgs {
-    /// What to do with it.
+    /// The `config` subcommand to run.
     #[command(subcommand)]
     pub command: ConfigCommand,
 }
 
 impl ConfigArgs {
-    /// Whether this machine's own files are checked.
+    /// Returns whether this is a `config check` of the installed configuration, rather than of a
+    /// single file.
     #[must_use]
     pub(crate) const fn is_about_this_machine(&self) -> bool {
         matches!(&self.command, ConfigCommand::Check(CheckArgs { file: None }))
     }
 }
 
-/// The verbs of `rebootctl config`.
+/// The subcommands of `rebootctl config`.
 #[derive(Subcommand, Clone, Debug)]
 pub enum ConfigCommand {
-    /// Say whether the configuration is good; every mistake with file, line and column
+    /// Validate the configuration, and print every error with its file, line and column
     Check(CheckArgs),
-    /// Print every key with the value that counts
+    /// Print every key with its effective value
     Show(ShowArgs),
 }
 
 /// Arguments of `config check`.
 #[derive(Args, Clone, Debug)]
 pub struct CheckArgs {
-    /// Check this file alone, over the built-in values, instead of this machine's files
+    /// Check only this file, on top of the built-in defaults, instead of this machine's
+    /// configuration
     pub file: Option<PathBuf>,
 }
 
 /// Arguments of `config show`.
 #[derive(Args, Clone, Debug)]
 pub struct ShowArgs {
-    /// Say behind each value which file and line it comes from
+    /// After each value, print the file and line that set it
     #[arg(long)]
     pub origin: bool,
-    /// Print JSON, always with the origins
+    /// Print JSON, which always includes the origins
     #[arg(long)]
     pub json: bool,
 }
 
-/// Runs `rebootctl config` for the machine whose root directory is `root`. Answers go to `out`,
-/// mistakes in the configuration to `err`.
+/// Runs `rebootctl config` for the machine whose root directory is `root`. Results go to `out`,
+/// configuration errors to `err`.
 ///
 /// # Returns
 /// The exit code: 0, or [`config::EXIT_CODE`].
@@ -74,7 +77,8 @@ pub fn run(
                 Some(file) => config::load_file(file),
                 None => config::load(root),
             };
-            // A file of its own is tried before it is put in its place.
+            // A single file is checked before it is installed, so the agent's access to files is
+            // not tested.
             let agent = if args.file.is_none() && root == Path::new("/") {
                 Credentials::of_account(named_files::AGENT.user)
             } else {
@@ -86,7 +90,7 @@ pub fn run(
             Ok(loaded) if args.json => show_json(&loaded, out),
             Ok(loaded) => {
                 let code = show(args, &loaded.keys, out)?;
-                // Beside the answer, which programs read.
+                // Warnings go to standard error, because scripts parse standard output.
                 in_vain(&loaded, err).map(|()| code)
             }
             Err(errors) => complain(&errors, err),
@@ -94,7 +98,7 @@ pub fn run(
     }
 }
 
-/// Prints the mistakes, one a line, and how many there are.
+/// Prints the configuration errors, one per line, and their count. Returns the exit code.
 pub(super) fn complain(errors: &ConfigErrors, err: &mut dyn Write) -> io::Result<u8> {
     writeln!(err, "{errors}")?;
     match errors.0.len() {
@@ -126,12 +130,12 @@ fn check(
         }
         Some(Err(_)) => writeln!(
             out,
-            "note: whether the agent can read its files was not tested; run this command as root"
+            "note: the agent's access to its files was not tested; run this command as root to test it"
         )?,
         Some(Ok(_)) | None => {}
     }
     if loaded.files.is_empty() {
-        writeln!(out, "no configuration file: the built-in values count")?;
+        writeln!(out, "no configuration file: using the built-in defaults")?;
     }
     let settings = &loaded.settings;
     writeln!(
@@ -145,7 +149,7 @@ fn check(
     Ok(0)
 }
 
-/// What a file says in vain.
+/// Prints the settings that have no effect because another file overrides them.
 fn in_vain(loaded: &Loaded, out: &mut dyn Write) -> io::Result<()> {
     loaded.replaced.iter().try_for_each(|replaced| writeln!(out, "{replaced}"))
 }
@@ -173,7 +177,8 @@ fn line(effective: &Effective) -> String {
     format!("{} = {}", effective.key, toml_value(&effective.value))
 }
 
-/// JSON's strings are TOML's too; lists get the space that TOML is written with.
+/// Formats a JSON value as TOML. JSON strings are valid TOML; arrays get the usual space after each
+/// comma.
 fn toml_value(value: &Value) -> String {
     match value {
         Value::Array(items) => {

@@ -1,27 +1,27 @@
-//! What can go wrong for a caller of `rebootctl`, and the exit code of each.
+//! The errors that `rebootctl` reports, and their exit codes.
 //!
 //! | code | meaning |
 //! |---|---|
-//! | 0 | done |
-//! | 1 | failed, or refused with a reason |
-//! | 2 | the command line is wrong |
+//! | 0 | success |
+//! | 1 | the command failed, or was refused with a reason |
+//! | 2 | invalid command line |
 //! | 3 | the configuration has errors |
 //! | 4 | the agent cannot be reached |
-//! | 5 | the lock store cannot be reached, or is not one |
-//! | 6 | `doctor` found trouble |
+//! | 5 | the lock store cannot be reached, or the server is not a lock store |
+//! | 6 | `doctor` found a problem that needs attention |
 
 use lockkeeper_api::error::reply;
 use lockkeeper_config::ConfigErrors;
 use lockkeeper_core::{error::chain, text::one_line};
 use lockkeeper_lock::StoreError;
 
-/// Exit code of a `doctor` that found trouble.
+/// Exit code of `doctor` when it finds a problem that needs attention.
 pub(crate) const TROUBLE: u8 = 6;
 
-/// A failed command.
+/// Why a `rebootctl` command failed. The variant determines the exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// It was refused, or it failed.
+    /// The command failed or was refused.
     #[error("{0}")]
     Failed(String),
     /// The configuration has errors.
@@ -30,27 +30,27 @@ pub enum CliError {
     /// The agent cannot be reached.
     #[error("the agent cannot be reached: {0}; is it running? (systemctl status lockkeeperd)")]
     Agent(String),
-    /// The lock store cannot be used.
+    /// The lock store is unreachable or unusable.
     #[error("{}", one_line(.0))]
     Store(String),
-    /// The answer could not be written.
-    #[error("cannot write the answer: {0}")]
+    /// Writing the command's output failed.
+    #[error("cannot write the output: {0}")]
     Output(#[from] std::io::Error),
 }
 
 impl CliError {
-    /// A failure that ends the command. This is where an error and its causes become the user's message.
+    /// Converts an error and its chain of causes into a failure with one message for the user.
     pub(crate) fn failed(error: &(dyn std::error::Error + 'static)) -> Self {
         Self::Failed(chain(error))
     }
 
-    /// The same failure, with what else is to be said of it.
+    /// Appends `note` to the error message, in parentheses.
     #[must_use]
     pub fn but(self, also: &str) -> Self {
         self.map_text(|text| format!("{text} ({also})"))
     }
 
-    /// The same failure on one line, for a message that quotes the lock store.
+    /// Collapses the error message to one line, for messages that quote text from the lock store.
     #[must_use]
     pub(crate) fn on_one_line(self) -> Self {
         self.map_text(one_line)
@@ -66,13 +66,12 @@ impl CliError {
         }
     }
 
-    /// Whoever reads the answer has read enough (`| head`).
+    /// Returns whether the reader of our output has closed the pipe, as `| head` does.
     #[must_use]
     pub fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == std::io::ErrorKind::BrokenPipe)
     }
 
-    /// The exit code.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -122,7 +121,7 @@ impl From<zbus::Error> for CliError {
 
 impl From<serde_json::Error> for CliError {
     fn from(error: serde_json::Error) -> Self {
-        Self::Failed(format!("the agent's answer is not understood (other version?): {error}"))
+        Self::Failed(format!("cannot parse the agent's response (is it a different version?): {error}"))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The fleet as text for people: pure.
+//! Formats the fleet's machines and forecast as text, for `rebootctl nodes` and `rebootctl
+//! forecast`. Performs no I/O.
 
 use std::fmt::Write as _;
 
@@ -10,7 +11,7 @@ use lockkeeper_core::{
 
 use super::render::table;
 
-/// `nodes`.
+/// Formats the table that `rebootctl nodes` prints.
 #[must_use]
 pub fn nodes(machines: &[(&String, &Machine)]) -> String {
     let rows = machines.iter().map(|(id, machine)| {
@@ -21,7 +22,7 @@ pub fn nodes(machines: &[(&String, &Machine)]) -> String {
     table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
 }
 
-/// `nodes --long`.
+/// Formats the table that `rebootctl nodes --long` prints.
 #[must_use]
 pub fn long(machines: &[(&String, &Machine)], now: Timestamp) -> String {
     let rows = machines.iter().map(|(_, machine)| {
@@ -56,7 +57,7 @@ pub fn long(machines: &[(&String, &Machine)], now: Timestamp) -> String {
     )
 }
 
-/// `forecast`.
+/// Formats the output of `rebootctl forecast`.
 #[must_use]
 pub fn forecast(forecast: &Forecast, zone: &TimeZone) -> String {
     let mut text = format!("{}\n\n", forecast.summary());

@@ -1,4 +1,4 @@
-//! The arguments of `nodes` and `forecast`.
+//! The arguments of `rebootctl nodes` and `rebootctl forecast`.
 
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use lockkeeper_core::{
     },
 };
 
-/// Which machines `nodes` lists, and how.
+/// Options that filter, sort and format the list of `nodes`.
 #[derive(Debug, clap::Args)]
 pub struct Listing {
-    /// Only machines with this verdict: a code from `explain`, "not-heard", or "unknown" for old agents.
-    #[arg(long, value_name = "CODE", value_parser = verdict)]
+    /// List only machines with this verdict: a code from `explain`, "not-heard" for machines that
+    /// are not reporting, or "unknown" for old agents.
+    #[arg(long, value_name = "CODE", value_parser = parse_verdict_code)]
     pub verdict: Option<String>,
     /// Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first).
     #[arg(long, value_name = "KEY", default_value = "name")]
@@ -24,12 +25,13 @@ pub struct Listing {
     /// Show groups, verdict, staged and kept-back packages, pending reboot and last check.
     #[arg(long, short)]
     pub long: bool,
-    /// Print the list again whenever it changes, until interrupted; with --json, one line each time.
+    /// Print the list again whenever it changes, until interrupted; with --json, print one line per
+    /// change.
     #[arg(long)]
     pub watch: bool,
 }
 
-fn verdict(code: &str) -> Result<String, String> {
+fn parse_verdict_code(code: &str) -> Result<String, String> {
     let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
     match codes.min_by_key(|known| strsim::levenshtein(known, code)).unwrap_or_default() {
         known if known == code => Ok(code.to_owned()),
@@ -37,14 +39,14 @@ fn verdict(code: &str) -> Result<String, String> {
     }
 }
 
-/// How far a forecast reaches.
+/// The end of a forecast, as given with `--until`.
 #[derive(Clone, Copy, Debug)]
 pub enum Until {
-    /// From now.
+    /// A duration, counted from now.
     After(Duration),
-    /// An instant.
+    /// A timestamp with a UTC offset.
     At(Timestamp),
-    /// A local time.
+    /// A date and time in the machine's time zone.
     Local(DateTime),
 }
 
@@ -66,7 +68,8 @@ impl std::str::FromStr for Until {
 }
 
 impl Until {
-    /// The instant; `None` if it is past or out of range.
+    /// Returns the end of the forecast as a timestamp, or `None` if it is in the past or out of
+    /// range.
     #[must_use]
     pub fn instant(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let at = match self {

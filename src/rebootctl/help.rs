@@ -6,7 +6,8 @@ use clap::{Command, CommandFactory as _, Parser as _};
 
 use crate::args::Args;
 
-/// Each visible command under its heading, the everyday ones first.
+/// The headings of `--help` with their commands, everyday commands first. Every visible command
+/// must be listed.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["status", "explain", "check", "plan", "apply", "reboot", "cancel"]),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
@@ -17,10 +18,11 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Other commands", &["balancer", "channel", "slots", "help"]),
 ];
 
-/// The program's arguments. Prints help or a usage error and exits, where that is what they ask for.
+/// Parses the command line. On `--help` or a usage error, prints the message and exits.
 #[must_use]
 pub fn parse_args() -> Args {
-    // Only a run that ends with a message pays for rendering the groups.
+    // Rendering the grouped help is slow, so do it only after parsing has stopped with help or an
+    // error.
     Args::try_parse()
         .unwrap_or_else(|error| grouped().try_get_matches().err().unwrap_or(error).exit())
 }
@@ -61,6 +63,6 @@ mod tests {
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
         visible.sort_unstable();
         listed.sort_unstable();
-        assert_eq!(listed, visible, "add the command to GROUPS");
+        assert_eq!(listed, visible, "add the command to COMMAND_GROUPS");
     }
 }

@@ -1,4 +1,5 @@
-//! `slots`: asks root's program, which works by itself: no agent is needed.
+//! `rebootctl slots`: manages image slots by running `lockkeeper-executor slots` directly. This
+//! needs root, but no agent.
 
 use std::{fmt::Write as _, io::Write, path::PathBuf};
 
@@ -13,7 +14,7 @@ const PROGRAM: &str = "/usr/libexec/lockkeeper/lockkeeper-executor";
 /// Arguments of `slots`.
 #[derive(Debug, Args)]
 pub struct SlotsArgs {
-    /// What to do (default: show the slots).
+    /// The `slots` subcommand to run (default: list the image slots).
     #[command(subcommand)]
     pub verb: Option<Verb>,
     /// Print JSON.
@@ -21,22 +22,23 @@ pub struct SlotsArgs {
     pub json: bool,
 }
 
-/// The verbs.
+/// The subcommands of `rebootctl slots`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Prepare this machine for image slots. Without --yes, only show what would change and whether it can.
+    /// Prepare this machine for image slots. Without --yes, only show whether that is possible and
+    /// what would change.
     Adopt {
-        /// Do it.
+        /// Make the changes.
         #[arg(long)]
         yes: bool,
     },
-    /// Undo `adopt`, and remove the slots with all that is in them.
+    /// Undo `adopt`, and delete the image slots with all their contents.
     Abandon,
-    /// Write an image into the slot that is free.
+    /// Write an image into the free image slot.
     Stage {
-        /// A root file system as one EROFS file.
+        /// Image file: a root file system in EROFS format.
         file: PathBuf,
-        /// Its SHA-256 in hex, from where the image is published.
+        /// Expected SHA-256 of the file in hex, as given by the image's publisher.
         #[arg(long, value_name = "HEX")]
         sha256: String,
         /// Accept an image that has failed before.
@@ -45,34 +47,34 @@ pub enum Verb {
     },
     /// Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default.
     Try {
-        /// `a` or `b` (default: the one that was staged).
-        #[arg(value_parser = name)]
+        /// Image slot `a` or `b` (default: the staged slot).
+        #[arg(value_parser = parse_slot_name)]
         slot: Option<Name>,
         /// Accept an image slot that has failed before.
         #[arg(long)]
         again: bool,
     },
-    /// Hand an image slot to the update cycle, which tries it in a window, under the lock, and keeps it if
-    /// the machine is healthy.
+    /// Hand an image slot to the update cycle, which boots it in a maintenance window, under the
+    /// reboot lock, and keeps it if the machine is healthy.
     Offer {
-        /// `a` or `b` (default: the one that was staged).
-        #[arg(value_parser = name)]
+        /// Image slot `a` or `b` (default: the staged slot).
+        #[arg(value_parser = parse_slot_name)]
         slot: Option<Name>,
         /// Withdraw the offer.
         #[arg(long, conflicts_with = "slot")]
         withdraw: bool,
     },
-    /// Make the running image slot the default.
+    /// Make the running image slot the default for future boots.
     Confirm,
-    /// Make this machine's own system the default again.
+    /// Make this machine's own system, rather than an image slot, the default again.
     Leave,
 }
 
-fn name(text: &str) -> Result<Name, String> {
-    Name::parse(text).ok_or_else(|| "there are slots a and b".to_owned())
+fn parse_slot_name(text: &str) -> Result<Name, String> {
+    Name::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
 }
 
-/// Runs a verb, and prints its answer to `out`.
+/// Runs a `slots` subcommand in the executor, and prints its output to `out`.
 pub async fn run(args: &SlotsArgs, out: &mut impl Write) -> Result<u8, CliError> {
     let Some(verb) = &args.verb else {
         let text = ask(&["list"]).await?;
@@ -135,7 +137,7 @@ fn render(report: &Report) -> String {
             );
         }
         if report.offered == Some(*name) {
-            text.push_str("  left to the update cycle");
+            text.push_str("  offered to the update cycle");
         }
         if let SlotState::Bad(why) = standing {
             let _ = write!(text, "\n   {why}");
@@ -159,7 +161,7 @@ mod tests {
         ];
         let report =
             Report { running: None, default: Some(Name::B), offered: Some(Name::B), slots };
-        let expected = "runs its own system; the default is slot b\na  bad\n   a panic\nb  empty  left to the update cycle\n";
+        let expected = "runs its own system; the default is slot b\na  bad\n   a panic\nb  empty  offered to the update cycle\n";
         assert_eq!(render(&report), expected);
     }
 }

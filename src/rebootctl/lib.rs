@@ -1,4 +1,5 @@
-//! `rebootctl`: local things through the agent's D-Bus; the lock also straight to etcd (`--endpoint`).
+//! `rebootctl`, lockkeeper's command line: its arguments, commands and output. Most commands call
+//! the local agent over D-Bus; with `--endpoint`, the lock commands talk to etcd directly.
 
 mod args;
 mod brief;
@@ -26,10 +27,11 @@ pub use error::CliError;
 pub use help::parse_args;
 pub use output::for_people;
 
-/// Runs one command and returns the exit code (see [`error`] for the codes of failures).
+/// Runs one command and returns its exit code.
 ///
 /// # Errors
-/// [`CliError`], whose [`CliError::exit_code`] is the program's.
+/// Returns a [`CliError`] if the command fails. The program then exits with
+/// [`CliError::exit_code`]; [`error`] lists the codes.
 pub async fn run(args: Args) -> Result<u8, CliError> {
     commands::run(args).await
 }

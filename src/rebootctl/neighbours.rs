@@ -1,4 +1,5 @@
-//! Other programs on this machine that update it by themselves.
+//! Detects other programs that update this machine automatically (unattended-upgrades, cron-apt,
+//! `PackageKit` and snapd), so that `rebootctl doctor` can warn about them.
 
 use std::{
     fs,
@@ -11,11 +12,11 @@ use lockkeeper_systemd::files::starts;
 
 use super::migrate::unattended;
 
-/// Looks for them, below `root`. `apt_config`: what apt reads before anything else, if not the
-/// system's.
+/// Detects the other updaters of the system at `root`. If `apt_config` is given, it is passed to
+/// apt as `APT_CONFIG`.
 ///
 /// # Errors
-/// When apt's configuration cannot be read.
+/// Fails if apt's configuration cannot be read.
 pub async fn look(root: &Path, apt_config: Option<&Path>) -> Result<Neighbours, CommandError> {
     let snapd = root.join("usr/lib/snapd/snapd").exists() && starts(root, "snapd.service");
     Ok(Neighbours {
@@ -48,8 +49,8 @@ fn cron_apt(root: &Path) -> CronApt {
     CronApt::of(&texts.join("\n"))
 }
 
-/// It is to install at the next boot when both the system is led into its update and its own word is
-/// there (systemd.offline-updates(7)).
+/// `PackageKit` installs an update at the next boot if both the `system-update` link and its own
+/// action file exist; see systemd.offline-updates(7).
 fn package_kit(root: &Path) -> PackageKit {
     let there = |path: &str| fs::symlink_metadata(root.join(path)).is_ok();
     let programs = ["usr/libexec/pk-offline-update", "usr/lib/packagekit/pk-offline-update"];
@@ -61,7 +62,7 @@ fn package_kit(root: &Path) -> PackageKit {
     if asked { PackageKit::Waits } else { PackageKit::Idle }
 }
 
-/// Any but those that snapd itself needs.
+/// Returns whether any snaps are installed, apart from those that snapd itself needs.
 fn has_snaps(root: &Path) -> bool {
     let files = fs::read_dir(root.join("var/lib/snapd/snaps")).into_iter().flatten();
     let mut names = files.filter_map(|entry| Some(PathBuf::from(entry.ok()?.file_name())));

@@ -1,4 +1,5 @@
-//! Plans, and what is kept back from them, as text for people: pure.
+//! Formats the staged update, kept-back packages and changelogs as text, for `rebootctl check` and
+//! `rebootctl plan`.
 
 use std::fmt::Write;
 
@@ -20,21 +21,22 @@ use lockkeeper_host::os_release;
 
 use super::render::{line, table};
 
-/// What `plan` says where no check has succeeded yet, so that nobody can tell what there is to install.
+/// Returns the message that `plan` prints if no check for updates has succeeded yet, so the
+/// available updates are unknown.
 #[must_use]
 pub(crate) fn not_looked(status: &StatusDoc) -> Option<&'static str> {
     let known = status.last_check.is_some() || status.staged.is_some();
     let begun = !status.verdict.is(Word::NotChecked);
     match (known, begun) {
         (true, _) => None,
-        (false, false) => Some("nothing was looked for yet: `rebootctl check` does it now\n"),
+        (false, false) => Some("no check for updates has run yet: run `rebootctl check`\n"),
         (false, true) => {
-            Some("no look for updates has succeeded yet: `rebootctl explain` says more\n")
+            Some("no check for updates has succeeded yet: run `rebootctl explain` for details\n")
         }
     }
 }
 
-/// `check` and `plan`.
+/// Formats the output of `check` and `plan`: the staged update, the kept-back packages, and notes.
 #[must_use]
 pub fn supply(doc: &SupplyDoc, now: Timestamp) -> String {
     let mut text = match (&doc.staged, &doc.problem) {
@@ -64,11 +66,11 @@ fn plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
     let of = release.map(|version| format!(" of release {version}")).unwrap_or_default();
     let _ = writeln!(text, "\nstaged {id}{of}: {count} package(s), {bytes}");
     for going in &plan.removes {
-        let _ = writeln!(text, "{going} is removed for it");
+        let _ = writeln!(text, "{going} will be removed by this update");
     }
     let reboot = plan.reboot_expected();
     if !reboot.is_empty() {
-        let _ = writeln!(text, "a reboot is to be expected because of {}", reboot.join(", "));
+        let _ = writeln!(text, "a reboot is expected because of {}", reboot.join(", "));
     }
     for missing in details.iter().flat_map(|details| &details.without_way_back) {
         let _ = writeln!(text, "cannot roll back {missing}");
@@ -76,12 +78,13 @@ fn plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
     let old_kernels = details.map_or(&[][..], |details| &details.old_kernels);
     if !old_kernels.is_empty() {
         let old = old_kernels.join(", ");
-        let _ = writeln!(text, "once this node is healthy with it, old kernels are removed: {old}");
+        let _ = writeln!(text, "old kernels will be removed once this node is healthy after the update: {old}");
     }
     text
 }
 
-/// `staged 0123456789ab: image 2026.11.3 (4567890abcde), 1.2 GB, in slot b; tried by the next boot of the cycle`
+/// Formats a staged system image: `staged 0123456789ab: image 2026.11.3 (4567890abcde), 1.2 GB, in
+/// slot b; …`
 fn image(plan: &Plan, image: &SystemImage, details: Option<&PlanDetails>) -> String {
     let release = details.and_then(|details| details.release.as_ref());
     let of = release.map(|version| format!(" of release {version}")).unwrap_or_default();
@@ -90,11 +93,12 @@ fn image(plan: &Plan, image: &SystemImage, details: Option<&PlanDetails>) -> Str
     let (id, what, size) = (plan.id.short(), plan.in_short(), size(image.size));
     let digest = image.sha256.get(..12).unwrap_or(&image.sha256);
     format!(
-        "staged {id}{of}: {what} ({digest}), {size}{slot}; tried by the next boot of the cycle\n"
+        "staged {id}{of}: {what} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
     )
 }
 
-/// `security`, `update`, `needed by web`
+/// Returns why a package is in the plan, for the WHY column: `security`, `update` or `needed by
+/// web`.
 fn why(package: &PackageChange, details: Option<&PlanDetails>) -> String {
     let same =
         |known: &&PackageDetails| (&known.name, &known.arch) == (&package.name, &package.arch);
@@ -107,7 +111,7 @@ fn why(package: &PackageChange, details: Option<&PlanDetails>) -> String {
     }
 }
 
-/// Bytes, with three digits that matter.
+/// Formats a byte count in decimal units, with at most three significant digits: `1.5 MB`.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["B", "kB", "MB", "GB"];
     let (mut value, mut unit) = (bytes, 0);
@@ -135,7 +139,7 @@ fn kept_back(kept: &[KeptBack]) -> String {
     format!("\n{table}")
 }
 
-/// `plan --changelog`
+/// Formats the output of `plan --changelog`.
 #[must_use]
 pub fn changelogs(found: &[Changelog]) -> String {
     let one = |changelog: &Changelog| match &changelog.text {
@@ -144,12 +148,13 @@ pub fn changelogs(found: &[Changelog]) -> String {
             let text = printable(text, Replacement::Mark, &['\n', '\t']);
             format!("== {} (urgency {urgency})\n\n{text}\n", changelog.name)
         }
-        None => format!("== {}\n\nneither it nor its archive has a changelog\n", changelog.name),
+        None => format!("== {}\n\nno changelog was found in the package or its archive\n", changelog.name),
     };
     found.iter().map(one).collect::<Vec<_>>().join("\n")
 }
 
-/// A kernel that comes from an archive of its own, and is left out with that.
+/// Returns a warning if kernel updates are kept back because `packages.origins` does not include
+/// the kernel's archive.
 pub(crate) fn kernel(status: &StatusDoc, settings: &Settings) -> Option<String> {
     let origins = &settings.packages.origins;
     let texts = origins.texts(&os_release::this_distribution()).ok()??;
@@ -206,10 +211,10 @@ mod tests {
         assert!(lines.contains(&staged.as_str()), "{text}");
         let last = [
             "cannot roll back web 1: gone",
-            "once this node is healthy with it, old kernels are removed: linux-image-1, linux-modules-1",
+            "old kernels will be removed once this node is healthy after the update: linux-image-1, linux-modules-1",
         ];
         assert!(lines.ends_with(&last), "{text}");
-        assert!(super::plan(&plan, None).contains("  needed  "), "without details, too");
+        assert!(super::plan(&plan, None).contains("  needed  "), "the reason is shown even without details");
     }
 
     #[test]
@@ -223,8 +228,8 @@ mod tests {
         let said = changelogs(&[changelog(Some("web (2)\n\u{1b}[2J\r")), changelog(None)]);
         assert_eq!(
             said,
-            "== web (urgency high)\n\nweb (2)\n\u{fffd}[2J\u{fffd}\n\n\
-             == web\n\nneither it nor its archive has a changelog\n"
+            "== web (urgency high)\n\nweb (2)\n\u{fffd}[2J\u{fffd}\n\n== web\n\nno changelog was found in the \
+                package or its archive\n"
         );
     }
 }

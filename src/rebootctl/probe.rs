@@ -1,4 +1,5 @@
-//! `rebootctl probe`: makes one HTTP or TCP probe of the configuration, for the executor.
+//! `rebootctl probe`: runs one configured HTTP or TCP health probe on behalf of the executor, which
+//! has no network access.
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
@@ -21,7 +22,8 @@ enum ProbeError {
     NotRun(String),
 }
 
-/// Makes the probe, and returns the exit status. The reason for a failure goes to standard error.
+/// Runs the probe called `name`, and returns the exit status. The reason for a failure goes to
+/// standard error.
 pub(crate) async fn run(config_root: &Path, name: &str) -> u8 {
     let Err(error) = configured(config_root, name).await else { return 0 };
     eprintln!("{error}");
@@ -35,7 +37,7 @@ async fn configured(root: &Path, name: &str) -> Result<(), ProbeError> {
     let loaded = config::load(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
     let probe = loaded.settings.probes.into_iter().find(|probe| probe.name == name);
     let Probe { target, timeout, .. } =
-        probe.ok_or_else(|| ProbeError::NotRun("it is not configured any more".to_owned()))?;
+        probe.ok_or_else(|| ProbeError::NotRun("the probe is no longer configured".to_owned()))?;
     match target {
         Target::Http { url, status, ca_file } => {
             http(&url, ca_file.as_deref(), &status, timeout).await
@@ -45,8 +47,8 @@ async fn configured(root: &Path, name: &str) -> Result<(), ProbeError> {
     }
 }
 
-/// Requests `url` and checks only the status; redirects are not followed. `ca_file`: the authorities to trust
-/// instead of the system's.
+/// Requests `url` and checks only the status code; redirects are not followed. If `ca_file` is
+/// given, its certificate authorities are trusted instead of the system's.
 async fn http(
     url: &str,
     ca_file: Option<&Path>,
@@ -71,12 +73,12 @@ async fn http(
     }
 }
 
-/// Whether a connection is accepted at `address`, `HOST:PORT`.
+/// Checks that `address` (`HOST:PORT`) accepts a TCP connection.
 async fn tcp(address: &str, limit: Duration) -> Result<(), ProbeError> {
     match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(ProbeError::Failed(plain(&error))),
-        Err(_) => Err(ProbeError::Failed("no answer in time".to_owned())),
+        Err(_) => Err(ProbeError::Failed("timed out".to_owned())),
     }
 }
 
@@ -88,7 +90,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(5);
 
-    /// A server that gives each of these answers once.
+    /// Starts an HTTP server that sends each of the responses once, in order.
     fn serve(answers: &[&str]) -> (String, std::thread::JoinHandle<()>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();

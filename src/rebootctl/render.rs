@@ -1,4 +1,5 @@
-//! Documents as text for people: pure.
+//! Formats the agent's documents and the lock's state as text, for `status`, `explain`, `doctor`
+//! and other commands. Performs no I/O.
 
 use std::fmt::Write;
 
@@ -13,7 +14,7 @@ use lockkeeper_core::{
     workloads::{boot::Comes, outlook::Outlook, owner::Owner},
 };
 
-/// `locksmithctl status`, byte for byte.
+/// Formats a lock exactly as `locksmithctl status` does.
 #[must_use]
 pub fn locksmith(lock: &LockDoc) -> String {
     let mut text = format!("Available: {}\nMax: {}\n", lock.available, lock.max);
@@ -27,12 +28,13 @@ pub fn locksmith(lock: &LockDoc) -> String {
     text
 }
 
-/// Nothing is known of it: its server does not show it.
+/// Returns whether the lock's state is unknown, because its server does not expose it.
 fn is_unseen(lock: &LockDoc) -> bool {
     lock.seen.is_none() && lock.max == 0
 }
 
-/// The lock, as `status` begins. `resume` lifts its halt.
+/// Formats one group's lock for `status`: free slots, holders, queue and halts. `resume` is the
+/// command to suggest for lifting a halt.
 #[must_use]
 pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
     let mut text = match (&lock.error, lock.seen) {
@@ -63,11 +65,11 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         let _ = write!(text, "\nHALTED by {by} {}: {reason}\n", ago(halt.since, now));
         let until = halt.expires.map(|at| format!("{at} or ")).unwrap_or_default();
         let _ = if lock.more_halts.is_empty() {
-            writeln!(text, "  nobody is admitted until {until}`{resume}`")
+            writeln!(text, "  no machine gets a slot until {until}`{resume}`")
         } else {
             writeln!(
                 text,
-                "  lasts until {until}`{resume}`, which lifts admins' halts first, one at a time"
+                "  lasts until {until}`{resume}`, which lifts one halt at a time, administrators' halts first"
             )
         };
     }
@@ -76,15 +78,15 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         let seen = lock.seen.map_or("never".to_owned(), |at| ago(at, now));
         let _ = write!(
             text,
-            "\nThe lock store cannot be reached{since}: {}\n  above is what was last seen: {seen}\n",
+            "\nThe lock store cannot be reached{since}: {}\n  the state above may be out of date; last seen: {seen}\n",
             one_line(&error.text)
         );
     }
     text
 }
 
-/// The locks of some groups, each under its name if there are several. `target`: how `rebootctl` was told
-/// where they are, if it was.
+/// Formats the locks of several groups, with a heading for each if there is more than one. `target`
+/// holds the `--endpoint` options, if any, to repeat in suggested commands.
 #[must_use]
 pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
     let of = |one: &LockDoc| {
@@ -106,7 +108,7 @@ pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
     }
 }
 
-/// `workloads`.
+/// Formats the output of `rebootctl workloads`: what a reboot would do to each workload.
 #[must_use]
 pub(crate) fn outlook(outlook: &Outlook) -> String {
     let rows = outlook.workloads.iter().map(|row| {
@@ -120,16 +122,16 @@ pub(crate) fn outlook(outlook: &Outlook) -> String {
         [name.as_str(), owner, row.comes.words(), &row.why, restore].map(str::to_owned)
     });
     let mut text = if outlook.workloads.is_empty() {
-        "nothing runs that would be missed\n".to_owned()
+        "no running workload would be affected by a reboot\n".to_owned()
     } else {
         table(["WORKLOAD", "OWNER", "COMES BACK", "BY, OR WHY", "RESTORE"], rows)
     };
     for (title, lines) in [
-        ("Fails already, so nobody is blamed for it", &outlook.failing),
-        ("Checks that fail already, and guard no update", &outlook.checks),
+        ("Already failing, so not counted against an update", &outlook.failing),
+        ("Checks that already fail, and are ignored when an update is verified", &outlook.checks),
         ("At risk in any reboot", &outlook.risks),
-        ("Not understood", &outlook.doubts),
-        ("Keeps an update from beginning", &outlook.blocking),
+        ("Workload settings that could not be read or understood", &outlook.doubts),
+        ("Blocks updates from starting", &outlook.blocking),
     ] {
         if !lines.is_empty() {
             let _ = write!(text, "\n{title}:\n  {}\n", lines.join("\n  "));
@@ -138,7 +140,7 @@ pub(crate) fn outlook(outlook: &Outlook) -> String {
     text
 }
 
-/// `queue`.
+/// Formats the output of `rebootctl queue`.
 #[must_use]
 pub fn queues(locks: &[LockDoc]) -> String {
     let rows = locks.iter().flat_map(|lock| {
@@ -152,13 +154,13 @@ pub fn queues(locks: &[LockDoc]) -> String {
     if rows.is_empty() {
         let unseen = !locks.is_empty() && locks.iter().all(is_unseen);
         let text =
-            if unseen { "the lock's server does not tell who waits" } else { "nobody waits" };
+            if unseen { "the lock server does not expose its queue" } else { "no machine is waiting" };
         return format!("{text}\n");
     }
     table(["GROUP", "PLACE", "MACHINE ID", "NODE", "REASON"], rows.into_iter())
 }
 
-/// `history`.
+/// Formats the output of `rebootctl history`.
 #[must_use]
 pub fn history(entries: &[Entry]) -> String {
     if entries.is_empty() {
@@ -177,7 +179,7 @@ pub fn history(entries: &[Entry]) -> String {
     table(["WHEN", "WHAT", "NODE", "BY", "WHY"], rows)
 }
 
-/// `status`, whole.
+/// Formats the complete output of `rebootctl status`: the locks, then this node's state.
 #[must_use]
 pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
     let mut text = locks(&doc.locks, now, "");
@@ -199,7 +201,7 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
         format!("staged {} ({})", plan.id.short(), plan.in_short())
     });
     let reboot = match doc.reboot_needed.as_slice() {
-        [] if doc.reboot_requested => "a reboot was asked for".to_owned(),
+        [] if doc.reboot_requested => "reboot requested".to_owned(),
         [] => "no reboot pending".to_owned(),
         reasons => format!("reboot pending: {}", reasons.join(", ")),
     };
@@ -210,19 +212,20 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
     }
     if !doc.kept_back.is_empty() {
         let count = doc.kept_back.len();
-        let _ = writeln!(text, "  kept back: {count} package(s); `rebootctl plan` says why");
+        let _ = writeln!(text, "  kept back: {count} package(s); `rebootctl plan` shows why");
     }
     let _ = writeln!(text, "  window: {}", doc.window);
     for also in &doc.also {
         let _ = writeln!(text, "  note: {}: {}", also.code, line(also, now));
     }
     if let Some(problem) = &doc.config_problem {
-        let _ = writeln!(text, "  the changed configuration is not in force: {problem}");
+        let _ = writeln!(text, "  the changed configuration is not in effect: {problem}");
     }
     text
 }
 
-/// What was accepted, and what follows.
+/// Formats the result of `rebootctl accept`: the accepted failures, and whether the slot is
+/// released and groups are resumed.
 #[must_use]
 pub fn accepted(doc: &AcceptedDoc) -> String {
     let mut text = String::new();
@@ -234,14 +237,14 @@ pub fn accepted(doc: &AcceptedDoc) -> String {
         let _ = writeln!(text, "still missing, so the slot is kept: {missing}");
         return text;
     }
-    text.push_str("the slot is given back\n");
+    text.push_str("the slot is released\n");
     if !doc.resumed.is_empty() {
         let _ = writeln!(text, "no longer halted: {}", doc.resumed.join(", "));
     }
     text
 }
 
-/// `explain`.
+/// Formats the output of `rebootctl explain`.
 #[must_use]
 pub fn explain(doc: &Explanation, now: Timestamp) -> String {
     let mut text = format!("{}: {}\n", doc.verdict.code, line(&doc.verdict, now));
@@ -251,11 +254,11 @@ pub fn explain(doc: &Explanation, now: Timestamp) -> String {
     text
 }
 
-/// `stale`.
+/// Formats the output of `rebootctl stale`.
 #[must_use]
 pub fn stale(report: &Report) -> String {
     let mut text = if report.units.is_empty() {
-        "nothing runs on files that were deleted or replaced\n".to_owned()
+        "no process uses deleted or replaced files\n".to_owned()
     } else {
         let rows = report.units.iter().map(|unit| {
             let fate = match unit.fate {
@@ -275,15 +278,16 @@ pub fn stale(report: &Report) -> String {
         table(["UNIT", "PROCESSES", "NEEDS", "OLD FILE", "WHY"], rows)
     };
     if report.elsewhere > 0 {
-        let _ = writeln!(text, "{} process(es) of containers were left out", report.elsewhere);
+        let _ = writeln!(text, "{} process(es) in containers were skipped", report.elsewhere);
     }
     if report.hidden > 0 {
-        let _ = writeln!(text, "{} process(es) cannot be looked at: ask as root", report.hidden);
+        let _ = writeln!(text, "{} process(es) cannot be inspected: run this command as root", report.hidden);
     }
     text
 }
 
-/// `[#####---------------]  25 %  installing: Unpacking bash (amd64)`, in at most 79 columns.
+/// Formats a progress bar of at most 79 columns: `[#####---------------]  25 %  installing:
+/// Unpacking bash (amd64)`.
 #[must_use]
 pub(crate) fn bar(progress: &Progress) -> String {
     let Progress { doing, percent, step } = progress;
@@ -293,7 +297,7 @@ pub(crate) fn bar(progress: &Progress) -> String {
     head(&line, Replacement::Nothing, 79)
 }
 
-/// `doctor`: each finding, and under it what fixes it.
+/// Formats the output of `rebootctl doctor`: each finding, followed by the commands that fix it.
 #[must_use]
 pub fn doctor(findings: &[Finding]) -> String {
     let mut text = String::new();
@@ -324,7 +328,8 @@ fn or_dash(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
 }
 
-/// Left-aligned columns, two spaces apart, no trailing blanks. Each row stays on one line.
+/// Formats a table with left-aligned columns, two spaces apart, without trailing spaces. Each row
+/// stays on one line.
 pub(super) fn table<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
@@ -406,9 +411,9 @@ mod tests {
              web.service                   person  by itself   multi-user.target    required\n\
              alice: container db (podman)  person  lockkeeper  restart policy no    required\n\
              run-u7.service                person  LOST        made by systemd-run  -\n\n\
-             Keeps an update from beginning:\n  docker does not answer\n"
+             Blocks updates from starting:\n  docker does not answer\n"
         );
-        let nothing = "nothing runs that would be missed\n";
+        let nothing = "no running workload would be affected by a reboot\n";
         assert_eq!(outlook(&Outlook::default()), nothing);
     }
 
@@ -489,10 +494,10 @@ mod tests {
              dbus.service  1          reboot      /lib/a       everybody is on it\n\
              init.scope    1          re-execute  /lib/a\n\
              web.service   2          restart     /lib/a (+1)\n\
-             3 process(es) of containers were left out\n\
-             1 process(es) cannot be looked at: ask as root\n"
+             3 process(es) in containers were skipped\n\
+             1 process(es) cannot be inspected: run this command as root\n"
         );
         let nothing = stale(&Report::default());
-        assert_eq!(nothing, "nothing runs on files that were deleted or replaced\n");
+        assert_eq!(nothing, "no process uses deleted or replaced files\n");
     }
 }

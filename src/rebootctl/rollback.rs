@@ -1,4 +1,5 @@
-//! The arguments of `rebootctl rollback`, and its preview as text.
+//! The arguments of `rebootctl rollback`, and the text of the preview that it shows before asking
+//! for confirmation.
 
 use std::fmt::Write;
 
@@ -8,7 +9,7 @@ use lockkeeper_core::text::one_line;
 use super::render::table;
 
 /// Arguments of `rollback`.
-#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
+#[allow(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct RollbackArgs {
     /// Only show what would change.
@@ -17,7 +18,7 @@ pub struct RollbackArgs {
     /// Do not ask for confirmation. Required without a terminal, and with --json.
     #[arg(long, short)]
     pub yes: bool,
-    /// Do not wait for a maintenance window. Still waits for a slot.
+    /// Do not wait for a maintenance window. Still waits for a lock slot.
     #[arg(long)]
     pub now: bool,
     /// Print JSON.
@@ -25,7 +26,7 @@ pub struct RollbackArgs {
     pub json: bool,
 }
 
-/// The preview of a rollback that is possible.
+/// Formats the preview of a rollback. Call this only if the rollback is possible.
 #[must_use]
 pub fn describe(preview: &RollbackPreview) -> String {
     let row = |Change { name, from, to, .. }: &Change| {
@@ -43,7 +44,7 @@ pub fn describe(preview: &RollbackPreview) -> String {
     }
     let _ = match preview.reboot_expected.join(", ") {
         none if none.is_empty() => writeln!(text, "no reboot is expected"),
-        names => writeln!(text, "a reboot is to be expected because of {names}"),
+        names => writeln!(text, "a reboot is expected because of {names}"),
     };
     if !preview.staying.is_empty() {
         let names = preview.staying.join(", ");

@@ -1,15 +1,15 @@
-//! Parsers for values that several commands take.
+//! Parsers for argument values that several commands take.
 
 use std::time::Duration;
 
 use lockkeeper_config::duration::{self, DurationError};
 
-/// A bad duration, with a hint on what to write instead.
+/// An invalid duration argument. Its message includes a hint on the correct syntax.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}; {help}", help = .0.help())]
 pub(crate) struct BadDuration(DurationError);
 
-/// A duration as in configuration files.
+/// Parses a duration in the syntax of the configuration files, such as "10m".
 pub(crate) fn duration(text: &str) -> Result<Duration, BadDuration> {
     duration::parse(text).map_err(BadDuration)
 }

@@ -1,4 +1,5 @@
-//! `rebootctl windows`: try a schedule before it is trusted.
+//! `rebootctl windows`: shows when the maintenance windows open and close, so that an administrator
+//! can test a schedule before relying on it.
 
 use std::{
     io::{self, Write},
@@ -17,16 +18,17 @@ use serde_json::{Value, json};
 
 use super::config::complain;
 
-/// How many coming openings are listed.
+/// Number of upcoming maintenance windows to list.
 const LISTED: usize = 5;
 
-/// Say whether a maintenance window is open, when it closes, and when the next ones open
+/// Show whether a maintenance window is open, when it closes, and when the next ones open
 #[derive(Args, Clone, Debug)]
 pub struct WindowsArgs {
-    /// Ask about this instant instead of now (RFC 3339, such as 2026-12-24T02:30:00+01:00)
-    #[arg(long, value_name = "RFC3339", value_parser = instant)]
+    /// Evaluate the schedule at this time instead of now (RFC 3339, such as
+    /// 2026-12-24T02:30:00+01:00)
+    #[arg(long, value_name = "RFC3339", value_parser = parse_timestamp)]
     pub at: Option<Timestamp>,
-    /// Try this file alone, over the built-in values, instead of this machine's files
+    /// Use only this file, on top of the built-in defaults, instead of this machine's configuration
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Print JSON
@@ -34,21 +36,21 @@ pub struct WindowsArgs {
     pub json: bool,
 }
 
-/// Where and when the question is asked.
+/// The machine and the time for which `rebootctl windows` evaluates the schedule.
 #[derive(Clone, Copy, Debug)]
 pub struct Here<'a> {
     /// Root directory of the machine.
     pub root: &'a Path,
-    /// The time now.
     pub now: Timestamp,
-    /// This node's place in the spread, 0.0 to 1.0; 0.0 if it is not known.
+    /// This node's position in the spread, which staggers start times within a window: 0.0 to 1.0,
+    /// or 0.0 if unknown.
     pub place: f64,
 }
 
-/// Runs `rebootctl windows`. Answers go to `out`, mistakes in the configuration to `err`.
+/// Runs `rebootctl windows`. Results go to `out`, configuration errors to `err`.
 ///
 /// # Returns
-/// The exit code: 0 whatever the answer, or [`config::EXIT_CODE`].
+/// The exit code: 0 whether or not a window is open, or [`config::EXIT_CODE`].
 pub fn run(
     args: &WindowsArgs,
     here: Here<'_>,
@@ -72,14 +74,14 @@ pub fn run(
     Ok(0)
 }
 
-fn instant(text: &str) -> Result<Timestamp, String> {
+fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
     text.parse().map_err(|_| {
-        "write an instant with its offset, such as 2026-12-24T02:30:00+01:00 or 2026-12-24T01:30:00Z"
+        "write a time with its UTC offset, such as 2026-12-24T02:30:00+01:00 or 2026-12-24T01:30:00Z"
             .to_owned()
     })
 }
 
-/// What is to be said of one instant.
+/// The state of the maintenance schedule at one point in time, and the upcoming windows.
 struct Answer<'a> {
     schedule: &'a Schedule,
     at: Timestamp,
@@ -103,7 +105,8 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Whether a window is open, when it closes, when this node may begin if not now.
+    /// Returns whether a window is open, when it closes, and when this node may next start a cycle
+    /// if it may not now.
     fn facts(&self) -> (bool, Option<Timestamp>, Option<Timestamp>) {
         match &self.opening {
             Opening::Open { closes } => (true, *closes, None),
@@ -112,7 +115,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// The stable word for why a cycle may not begin.
+    /// Returns the stable code for why an update cycle may not start, as used in the JSON output.
     fn reason(&self) -> Option<&'static str> {
         match self.opening {
             Opening::Open { .. } => None,
@@ -127,7 +130,7 @@ impl<'a> Answer<'a> {
         match &self.opening {
             Opening::Open { .. } => "open: a cycle may begin now".to_owned(),
             Opening::OpenButWaiting { why: NotYet::Spread, .. } => {
-                "open, but this node's place in the spread has not come".to_owned()
+                "open, but this node's start time within the spread has not come yet".to_owned()
             }
             Opening::OpenButWaiting { why: NotYet::TooShort, .. } => format!(
                 "open, but less than {} of it is left",
@@ -199,7 +202,7 @@ impl<'a> Answer<'a> {
         writeln!(out, "  closes  {closes}{length}{short}")
     }
 
-    /// An instant and how far away it is.
+    /// Formats a timestamp and the time remaining until it.
     fn ahead(&self, instant: Option<Timestamp>, seen_from: Timestamp) -> String {
         let Some(instant) = instant else {
             return NOT_SOON.to_owned();
@@ -212,7 +215,8 @@ impl<'a> Answer<'a> {
         )
     }
 
-    /// An instant in the zone of the window that is or comes open at `seen_from`, and in UTC.
+    /// Formats a timestamp in UTC and in the time zone of the window that is open at
+    /// `zone_reference`, or opens next.
     fn moment(&self, instant: Timestamp, seen_from: Timestamp) -> String {
         let zone = self.schedule.zone_at(seen_from).unwrap_or(&self.system);
         format!("{}  ({})", text::time(instant, zone, TimeStyle::Calendar), text::utc(instant))

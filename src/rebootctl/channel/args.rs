@@ -1,4 +1,4 @@
-//! Arguments of `rebootctl channel`.
+//! The arguments of `rebootctl channel`. The doc comments in this file are the text of `--help`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -13,75 +13,78 @@ use crate::values::duration;
 /// Create, publish and inspect release channels.
 #[derive(Debug, Args)]
 pub struct ChannelArgs {
-    /// The channel's folder, with its keys and what is published.
+    /// Channel directory, which contains the signing keys and the files to publish.
     #[arg(long, short = 'C', value_name = "DIR", default_value = ".", global = true)]
     pub folder: PathBuf,
-    /// What to do.
+    /// The `channel` subcommand to run.
     #[command(subcommand)]
     pub command: ChannelCommand,
 }
 
-/// The commands.
+/// The subcommands of `rebootctl channel`.
 #[derive(Debug, Subcommand)]
 pub enum ChannelCommand {
-    /// Create new keys and empty channels.
+    /// Create new signing keys and empty channels.
     Init {
-        /// The channels, in the order in which they get a release.
+        /// Channel names, in the order in which they receive a release.
         #[arg(default_values_t = ["alpha", "beta", "stable"].map(str::to_owned))]
         channels: Vec<String>,
-        /// How many keys the root has.
+        /// Number of root keys to create.
         #[arg(long, default_value_t = 1)]
         root_keys: usize,
-        /// How many of them must sign a new root.
+        /// Number of root keys that must sign a new root.
         #[arg(long, default_value_t = 1)]
         threshold: u64,
     },
-    /// Print the packages of this machine, as a release has them.
+    /// Print this machine's installed packages as JSON, for use with `add --set`.
     Set,
-    /// Put a release into a channel.
+    /// Add a new release to a channel.
     Add(Box<AddArgs>),
-    /// Put a release of one channel into another, on the same conditions.
+    /// Copy a release from one channel to another, with the same conditions.
     Promote {
-        /// Which release.
+        /// Version of the release.
         #[arg(value_name = "VERSION")]
         release: Version,
-        /// The channel that has it.
+        /// Channel that has the release.
         #[arg(long, value_name = "CHANNEL")]
         from: String,
-        /// The channel that gets it.
+        /// Channel to copy the release to.
         #[arg(long, value_name = "CHANNEL")]
         to: String,
-        /// How it spreads there.
+        /// Rollout schedule in the destination channel.
         #[command(flatten)]
         pace: PaceArgs,
     },
-    /// Pause or resume a rollout, or set its share.
+    /// Pause or resume a rollout, or set the share of machines that it reaches.
     Rollout {
-        /// What to do with it.
+        /// The change to make to the rollout.
         #[command(subcommand)]
         change: RolloutChange,
     },
     /// Withdraw a release: machines discard it if it is staged, and no longer install it.
     Recall {
-        /// Which release.
+        /// Version of the release.
         #[arg(value_name = "VERSION")]
         release: Version,
-        /// Why; shown on every node.
+        /// Reason for the recall; shown on every node.
         #[arg(long)]
         reason: String,
-        /// The older release to roll machines back to (default: they stay until there is a newer one).
+        /// Older release to roll machines back to (default: they keep the recalled release until
+        /// there is a newer one).
         #[arg(long, value_name = "VERSION")]
         back_to: Option<Version>,
-        /// Only in this channel (default: in all that have it).
+        /// Recall the release only in this channel (default: in all channels that have it).
         #[arg(long)]
         channel: Option<String>,
     },
-    /// Let nodes pass a barrier: they need not run it any more to get a later release.
+    /// Remove a release's barrier, so that nodes no longer have to install it before a later
+    /// release.
     LiftBarrier {
-        /// Which release.
+        /// Version of the release.
         #[arg(value_name = "VERSION")]
         release: Version,
-        /// Only in this channel (default: in all that have it).
+        /// Remove the barrier only in this channel (default: in all channels that have the
+        /// release).
         #[arg(long)]
         channel: Option<String>,
     },
@@ -93,164 +96,167 @@ pub enum ChannelCommand {
     },
     /// Renew the channel's signatures before they expire. Needs only the online key.
     Refresh,
-    /// Sign a new root, before this one expires or to change keys. Machines that trust the old one follow.
+    /// Sign a new root, before the current one expires or to rotate keys. Machines that trust the
+    /// old root accept the new one.
     RenewRoot {
-        /// Make new keys (repeatable).
-        #[arg(long, value_enum, value_name = "WHOSE")]
+        /// Generate new keys for this role (repeatable).
+        #[arg(long, value_enum, value_name = "ROLE")]
         replace: Vec<WhoseArg>,
-        /// A file with a root key that is not in the folder (repeatable).
+        /// File with a root key that is not in the channel directory (repeatable).
         #[arg(long, value_name = "FILE")]
         key: Vec<PathBuf>,
     },
-    /// Fetch a channel and check all of it, as a node would.
+    /// Download a channel's metadata and verify all of it, as a node would.
     Verify {
-        /// Where its folder is: http://, https://, or a path.
+        /// Location of the published channel: an http:// or https:// URL, or a path.
         source: String,
-        /// The root that is trusted.
+        /// Trusted root metadata file, such as 1.root.json.
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
     },
-    /// Upload the channel to the place that serves it.
+    /// Upload the channel to the directory, server or bucket that serves it.
     Publish {
-        /// A folder; HOST:FOLDER or rsync://… for rsync; `s3://BUCKET/FOLDER`, with what the environment has
-        /// for the tools of AWS (`AWS_ACCESS_KEY_ID` and its like, `AWS_ENDPOINT_URL` for other servers).
+        /// Destination: a local directory; HOST:DIR or rsync://… for rsync; or `s3://BUCKET/DIR`,
+        /// which uses the AWS environment variables (such as `AWS_ACCESS_KEY_ID`, and
+        /// `AWS_ENDPOINT_URL` for other S3 servers).
         target: String,
     },
-    /// Verify and copy a channel for others to fetch. Run it again to update the copy.
+    /// Verify a channel and copy it to a local mirror. Run this again to update the mirror.
     Mirror {
-        /// Where its folder is: http://, https://, or a path.
+        /// Location of the published channel: an http:// or https:// URL, or a path.
         source: String,
-        /// The folder that gets it.
+        /// Directory to write the mirror to.
         target: PathBuf,
-        /// The root that is trusted.
+        /// Trusted root metadata file, such as 1.root.json.
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
     },
 }
 
-/// A new release.
+/// Arguments of `channel add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// Its version (semver.org).
+    /// Version of the new release, as a semantic version (semver.org).
     #[arg(value_name = "VERSION")]
     pub release: Version,
-    /// The channel that gets it.
+    /// Channel to add the release to.
     #[arg(long = "to", value_name = "CHANNEL")]
     pub channel: String,
-    /// What it consists of.
+    /// The packages or the image that the release consists of.
     #[command(flatten)]
     pub source: SetSource,
-    /// An archive that nodes ask beside their own, such as a snapshot, as a line of sources.list(5)
-    /// (repeatable).
+    /// Package archive that nodes use in addition to their own, such as a snapshot, as a line of
+    /// sources.list(5) (repeatable).
     #[arg(long = "archive", value_name = "LINE", value_parser = Archive::parse)]
     pub archives: Vec<Archive>,
-    /// The system that the image is of, as `ID CODENAME ARCHITECTURE` ("debian bookworm amd64"; default:
-    /// that of the packages, or else of this machine).
+    /// System that the image is built for, as `ID CODENAME ARCHITECTURE` ("debian bookworm amd64";
+    /// default: the system of the release's packages, or else this machine's).
     #[arg(long, value_name = "SYSTEM", requires = "image")]
     pub image_for: Option<String>,
-    /// The image's version, for people (default: the release's).
+    /// Version to display for the image (default: the release's version).
     #[arg(long, value_name = "VERSION", requires = "image")]
     pub image_version: Option<String>,
     /// Pin a container image to a digest (repeatable); no other image is then pulled.
     #[arg(long = "container", value_name = "NAME:TAG@sha256:DIGEST")]
     pub images: Vec<Pin>,
-    /// How it spreads.
+    /// Rollout schedule of the release.
     #[command(flatten)]
     pub pace: PaceArgs,
-    /// What it is about, or where to read that.
+    /// Release notes, or a link to them.
     #[arg(long, default_value = "")]
     pub notes: String,
-    /// How urgent it is.
+    /// Urgency of the release.
     #[arg(long, value_enum, default_value_t = UrgencyArg::Medium)]
     pub urgency: UrgencyArg,
-    /// Make every machine install it before any later release, for this reason.
-    #[arg(long, value_name = "WHY")]
+    /// Make every machine install this release before any later one, for the given reason.
+    #[arg(long, value_name = "REASON")]
     pub barrier: Option<String>,
-    /// Allow no update from this release, for this reason.
-    #[arg(long, value_name = "WHY")]
+    /// Allow no further updates on machines that run this release, for the given reason.
+    #[arg(long, value_name = "REASON")]
     pub dead_end: Option<String>,
-    /// What a node must run to be updated to it (">=2026.1").
+    /// Offer this release only to nodes whose current release is in this version range
+    /// (">=2026.1").
     #[arg(long = "from", value_name = "RANGE")]
     pub from: Option<VersionReq>,
-    /// The oldest lockkeeper that may install it.
+    /// Oldest lockkeeper version that may install the release.
     #[arg(long, value_name = "VERSION")]
     pub min_agent: Option<Version>,
-    /// Begin no installation of it after this time.
+    /// Do not start installing the release after this time.
     #[arg(long, value_name = "RFC3339")]
     pub expires: Option<Timestamp>,
 }
 
-/// Where a release's packages are taken from.
+/// Options that give the contents of a release: package lists, an image, or both.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct SetSource {
-    /// Files that `rebootctl channel set` has printed, one for each system.
+    /// File with the output of `rebootctl channel set` (repeatable, one for each system).
     #[arg(long = "set", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// The packages of this machine.
+    /// Use the packages that are installed on this machine.
     #[arg(long)]
     pub from_node: bool,
-    /// A whole system as one EROFS file, for nodes that are ready for images.
+    /// Complete system image as one EROFS file, for nodes that are prepared for image slots.
     #[arg(long, value_name = "FILE")]
     pub image: Option<PathBuf>,
 }
 
-/// How a release spreads.
+/// Options that schedule the gradual rollout of a release.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PaceArgs {
     /// How long the rollout takes to reach all machines ("24h"; default: at once).
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
     pub over: Duration,
-    /// When that begins (default: now).
+    /// When the rollout starts (default: now).
     #[arg(long, value_name = "RFC3339")]
     pub start: Option<Timestamp>,
 }
 
-/// What is done with a rollout.
+/// The subcommands of `rebootctl channel rollout`.
 #[derive(Debug, Subcommand)]
 pub enum RolloutChange {
-    /// Pause the rollout at its current share.
+    /// Pause the rollout at its current share of machines.
     Pause(Which),
-    /// Continue the rollout from its current share.
+    /// Continue the rollout from its current share of machines.
     Resume {
-        /// Which one.
+        /// The channel and the release.
         #[command(flatten)]
         which: Which,
-        /// How.
+        /// Schedule for the rest of the rollout.
         #[command(flatten)]
         pace: PaceArgs,
     },
     /// Offer the release to a fixed share of the machines.
     Set {
-        /// Which one.
+        /// The channel and the release.
         #[command(flatten)]
         which: Which,
-        /// Per cent of the nodes, 0 to 100.
+        /// Percentage of the nodes, from 0 to 100.
         #[arg(value_name = "PERCENT")]
         percent: f64,
     },
 }
 
-/// A release in a channel.
+/// Arguments that identify a release in a channel.
 #[derive(Debug, Args)]
 pub struct Which {
-    /// The channel.
+    /// Name of the channel.
     pub channel: String,
-    /// The release.
+    /// Version of the release.
     #[arg(value_name = "VERSION")]
     pub release: Version,
 }
 
-/// [`Urgency`] on the command line.
+/// The values of `--urgency`, which map to [`Urgency`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum UrgencyArg {
-    /// Whenever.
+    /// Can be installed at any time.
     Low,
-    /// As usual.
+    /// An ordinary update.
     Medium,
-    /// Fixes a flaw that is likely to be exploited.
+    /// Fixes a vulnerability that is likely to be exploited.
     High,
-    /// Fixes a flaw that is being exploited.
+    /// Fixes a vulnerability that is being exploited.
     Critical,
 }
 
@@ -265,10 +271,10 @@ impl From<UrgencyArg> for Urgency {
     }
 }
 
-/// [`Whose`] on the command line.
+/// The values of `renew-root --replace`: the roles whose signing keys can be rotated.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum WhoseArg {
-    /// The root's own keys.
+    /// The root keys, which sign new roots.
     Root,
     /// The key that signs releases.
     Release,

@@ -1,4 +1,4 @@
-//! What the `channel` commands share.
+//! Helpers that several `rebootctl channel` subcommands use.
 
 use std::{
     io::{self, Write},
@@ -14,21 +14,22 @@ use lockkeeper_publish::{Lifetimes, Publisher};
 
 use crate::error::CliError;
 
-/// The channel in a folder.
+/// Opens the channel directory `dir` for editing and signing.
 pub(super) fn open(folder: &Path) -> Result<Publisher, CliError> {
     Ok(Publisher::open(folder, Lifetimes::default())?)
 }
 
-/// What this machine runs, with a warning for what nobody else could install.
+/// Returns this machine's installed packages as a release set. Packages that no archive offers are
+/// skipped with a warning, because other machines could not install them.
 pub(super) async fn this_machine() -> Result<Set, CliError> {
     let system = this_system().await.map_err(|error| CliError::failed(&error))?;
     let known = installed_set().await.map_err(|error| CliError::failed(&error))?;
     let InstalledSet { known: packages, unknown, variant } = known;
     for package in unknown {
-        writeln!(io::stderr(), "left out, no archive of this machine has it: {package}")?;
+        writeln!(io::stderr(), "skipped, because none of this machine's archives has it: {package}")?;
     }
     if packages.is_empty() {
-        let said = "the archives of this machine know none of its packages: apt-get update";
+        let said = "none of this machine's packages was found in its archives: run `apt-get update`";
         return Err(CliError::Failed(said.to_owned()));
     }
     let (distribution, arch) = (system.0, variant.unwrap_or(system.1));

@@ -1,4 +1,5 @@
-//! Changes of listings: read, change, sign, and say what to do next.
+//! The `channel` subcommands that edit or show a channel's list of releases. Each edit reads the
+//! listing, changes it, signs it, and reminds the administrator to publish it.
 
 use std::{fs, path::Path};
 
@@ -48,9 +49,9 @@ pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<
     offer.expires = args.expires;
     listing.add(offer)?;
     if let Some(file) = &args.source.image {
-        // It takes a while: what is in its way is seen before.
+        // Importing an image is slow, so check for a version conflict first.
         if publisher.release(&version)?.is_some() {
-            let said = format!("there is another release {version}: releases do not change");
+            let said = format!("release {version} already exists, and releases cannot be changed");
             return Err(CliError::Failed(said));
         }
         let called = args.image_version.unwrap_or_else(|| version.to_string());
@@ -68,13 +69,14 @@ pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
     say(&format!(
-        "release {version} is in {}: {count} packages{image} for {}; publish it\n",
+        "release {version} is in {}: {count} packages{image} for {}; publish the channel\n",
         args.channel,
         systems.join(", ")
     ))
 }
 
-/// The set of the system that an image is of; a new one where there is none.
+/// Returns the release set of the system that an image is built for, and adds an empty set if there
+/// is none yet.
 async fn set_for<'a>(
     sets: &'a mut Vec<Set>,
     system: Option<&str>,
@@ -83,7 +85,7 @@ async fn set_for<'a>(
         (Some(system), _) => {
             let words: Vec<&str> = system.split_whitespace().collect();
             let [id, codename, arch] = words[..] else {
-                let said = format!("{system:?} is no system: write \"debian bookworm amd64\"");
+                let said = format!("{system:?} is not a valid system: use the form \"debian bookworm amd64\"");
                 return Err(CliError::Failed(said));
             };
             (id.to_owned(), codename.to_owned(), arch.to_owned())
@@ -94,7 +96,7 @@ async fn set_for<'a>(
             (found.0.id, found.0.codename, found.1)
         }
         (None, _) => {
-            let said = "say of which system the image is: --image-for";
+            let said = "the release has several systems: select the image's system with --image-for";
             return Err(CliError::Failed(said.to_owned()));
         }
     };
@@ -137,7 +139,7 @@ pub(super) async fn promote(
     listing.promote(&source, version, pace.rollout(now))?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    say(&format!("release {version} is in {to}; publish it\n"))
+    say(&format!("release {version} is in {to}; publish the channel\n"))
 }
 
 pub(super) async fn rollout(
@@ -158,7 +160,7 @@ pub(super) async fn rollout(
         }
         RolloutChange::Resume { pace, .. } => {
             let share = listing.resume(version, pace.pace(now))?;
-            format!("{version} goes on from {:.1} % of {channel}", share * 100.0)
+            format!("{version} continues from {:.1} % of {channel}", share * 100.0)
         }
         RolloutChange::Set { percent, .. } => {
             listing.set_share(version, percent / 100.0)?;
@@ -167,7 +169,7 @@ pub(super) async fn rollout(
     };
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    say(&format!("{said}; publish it\n"))
+    say(&format!("{said}; publish the channel\n"))
 }
 
 pub(super) async fn recall(
@@ -193,13 +195,13 @@ pub(super) async fn recall(
             return Err(CliError::Failed(format!("there is no release {older} in {names}")));
         }
         Some(older) => format!(
-            "there is no release {older} in {}: nodes of it that run {version} stay\n",
+            "there is no release {older} in {}: nodes there that run {version} are not rolled back\n",
             staying.join(", ")
         ),
         None => String::new(),
     };
     publisher.commit(now).await?;
-    say(&format!("{version} is recalled from {names}; publish it\n{missing}"))
+    say(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
 }
 
 pub(super) async fn lift_barrier(
@@ -211,11 +213,11 @@ pub(super) async fn lift_barrier(
     let change = |listing: &mut Listing| listing.lift_barrier(version);
     let (mut publisher, changed) = change_in(folder, version, only, change)?;
     publisher.commit(now).await?;
-    say(&format!("{version} holds nobody any more in {}; publish it\n", changed.join(", ")))
+    say(&format!("{version} is no longer a barrier in {}; publish the channel\n", changed.join(", ")))
 }
 
-/// Changes a release in each channel that has it, or in `only` this one. Answers with the names of these channels;
-/// nothing is signed yet.
+/// Applies `change` to each channel that has the release, or to the channel `only`. Returns the
+/// names of the changed channels; nothing is signed yet.
 fn change_in(
     folder: &Path,
     version: &Version,
@@ -257,7 +259,7 @@ pub(super) fn show(folder: &Path, output: Output, now: Timestamp) -> Result<u8, 
     say(&texts.join("\n"))
 }
 
-/// A listing for people, the newest release first.
+/// Formats a channel's releases as text, newest first.
 pub(super) fn shown(listing: &Listing, now: Timestamp) -> String {
     if listing.releases.is_empty() {
         return format!("{}\n  (no releases)\n", listing.channel);
@@ -270,13 +272,14 @@ pub(super) fn shown(listing: &Listing, now: Timestamp) -> String {
     format!("{}\n{lines}", listing.channel)
 }
 
-/// What is to be known of a release.
+/// Returns the labels shown next to a release: its rollout share or recall, barrier, dead end and
+/// rollback target.
 fn marks(listing: &Listing, offer: &Offer, now: Timestamp) -> Vec<String> {
     let share = offer.rollout.share(now);
     let mut marks = vec![match &offer.recalled {
         Some(why) => format!("recalled: {why}"),
         None if share < 1.0 && matches!(offer.rollout, Rollout::Ramp { .. }) => {
-            format!("{:.1} %, spreading", share * 100.0)
+            format!("{:.1} %, rolling out", share * 100.0)
         }
         None => format!("{:.1} %", share * 100.0),
     }];

@@ -1,4 +1,5 @@
-//! `rebootctl channel`: the admin's side of release channels.
+//! `rebootctl channel`: the commands with which an administrator creates, edits, signs and
+//! publishes release channels.
 
 pub(crate) mod args;
 mod common;
@@ -22,13 +23,13 @@ use self::{
 use super::error::CliError;
 use crate::output::Output;
 
-/// Who refreshes a channel is told so long before releases are not believed any more.
+/// `channel refresh` warns when the signatures of the releases expire within this time.
 const SOON: Duration = Duration::from_secs(45 * 24 * 60 * 60);
 
-/// Runs it.
+/// Runs a `rebootctl channel` subcommand.
 pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
     let folder = args.folder.as_path();
-    // What only reads sees the old channel or the new one.
+    // Read-only commands need no directory lock: they see either the old channel or the new one.
     let reads = matches!(
         args.command,
         ChannelCommand::Set
@@ -48,10 +49,10 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             let keys = (root_keys, threshold);
             Publisher::create(folder, &channels, keys, Lifetimes::default(), now).await?;
             say(&format!(
-                "{} is there, with the channels {}\n\
-                 publish: public/\n\
-                 put on nodes as the root that they trust: public/metadata/1.root.json\n\
-                 keep away from here: keys/root-*.pem\n",
+                "created {} with the channels {}\n\
+                 directory to publish: public/\n\
+                 trusted root to install on the nodes: public/metadata/1.root.json\n\
+                 keys to move offline: keys/root-*.pem\n",
                 folder.display(),
                 channels.join(", ")
             ))
@@ -77,14 +78,15 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             let until = publisher.refresh(now).await?;
             let soon = until < now + SOON;
             let warning = format!(
-                "releases are signed until {until} only: do this once where keys/release.pem is\n"
+                "warning: the releases' signatures expire at {until}: run this command once on the machine \
+                    that has keys/release.pem\n"
             );
-            say(&format!("signed again: publish it\n{}", if soon { &warning } else { "" }))
+            say(&format!("the signatures are renewed; publish the channel\n{}", if soon { &warning } else { "" }))
         }
         ChannelCommand::RenewRoot { replace, key } => {
             let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
             let version = open(folder)?.renew_root(&replace, &key, now).await?;
-            say(&format!("root {version} is signed; publish it\n"))
+            say(&format!("root {version} is signed; publish the channel\n"))
         }
         ChannelCommand::Verify { source, root } => source::verify(&source, &root).await,
         ChannelCommand::Publish { target } => publish::publish(folder, &target).await,

@@ -1,4 +1,5 @@
-//! Where ours is published.
+//! `rebootctl channel publish`: copies the channel's signed files to a local directory, an rsync
+//! destination or an S3 bucket.
 
 use std::{
     fs, io,
@@ -14,19 +15,20 @@ use sha2::{Digest, Sha256};
 use super::common::say;
 use crate::error::CliError;
 
-/// What is published.
+/// The subdirectories of `public/` that are published.
 const PARTS: [&str; 2] = ["targets", "metadata"];
-/// What says that all else is there; it goes last.
+/// The TUF timestamp file. It is uploaded last, because it tells clients that all other files are
+/// in place.
 const LAST: &str = "metadata/timestamp.json";
-/// What tells one channel from another.
+/// The first version of the root metadata, which identifies a channel.
 const FIRST: &str = "metadata/1.root.json";
 
-/// Copies what is published: the timestamp at the end, so that whoever reads meanwhile sees the old
-/// channel or the new one.
+/// Copies the channel's public files to `target`. The timestamp goes last, so that concurrent
+/// readers see either the old channel or the new one.
 pub(super) async fn publish(folder: &Path, target: &str) -> Result<u8, CliError> {
     let public = folder.join("public");
     if !public.join(LAST).is_file() {
-        let said = format!("{} has no channel: rebootctl channel init", folder.display());
+        let said = format!("{} contains no channel: create one with `rebootctl channel init`", folder.display());
         return Err(CliError::Failed(said));
     }
     let remote = target.contains(':') && !Path::new(target).exists();
@@ -40,8 +42,9 @@ pub(super) async fn publish(folder: &Path, target: &str) -> Result<u8, CliError>
     say(&format!("{target} is up to date: {count}\n"))
 }
 
-/// Refuses to replace what was not made in this folder: by somebody with a copy of it, or by this one before an older
-/// copy was put back. `there`: reads what is published now; what cannot be read is no objection.
+/// Fails if `target` has changes that this directory lacks: made from another copy of the
+/// directory, or made here before an older copy was restored. `read_published` reads a file from
+/// the target; a file that cannot be read does not prevent publishing.
 fn check(
     public: &Path,
     target: &str,
@@ -64,7 +67,8 @@ fn check(
     };
     let known = match ours(&format!("metadata/{number}.snapshot.json")) {
         Some(text) => hex(&Sha256::digest(text)) == digest,
-        // Somebody may have removed what is old.
+        // Old snapshots may have been deleted locally, so accept any version older than the current
+        // one.
         None => Some(number) < last["signed"]["meta"]["snapshot.json"]["version"].as_u64(),
     };
     if known {
@@ -72,9 +76,9 @@ fn check(
     }
     let public = public.display();
     Err(CliError::Failed(format!(
-        "{target} has changes that were not made in this folder: by a colleague, or by you before an older copy of it \
-         was put back. Nothing was published. Get them, and make your own change once more: \
-         rebootctl channel mirror WHERE-NODES-FETCH-IT {public} --root {public}/{FIRST}"
+        "{target} has changes that are missing from this directory: a colleague made them, or you did before \
+            an older copy of the directory was restored. Nothing was published. Fetch the changes, then repeat \
+            your own: rebootctl channel mirror WHERE-NODES-FETCH-IT {public} --root {public}/{FIRST}"
     )))
 }
 
@@ -89,7 +93,8 @@ async fn by_rsync(public: &Path, target: &str) -> Result<String, CliError> {
     let only = ["--recursive", "--include=/metadata/", "--include=/metadata/timestamp.json"];
     let only =
         Command::new("rsync").args(only).args(["--include=/metadata/1.root.json", "--exclude=*"]);
-    // It fails where nothing is there yet, or nothing may be read.
+    // Ignore errors: the download fails if nothing has been published yet, or if the target is
+    // write-only.
     let _ = only.arg("--").arg(&to).arg(seen.path()).output().await;
     check(public, target, |file| fs::read(seen.path().join(file)).ok())?;
     let all = ["--recursive", "--times", "--chmod=D755,F644", "--delay-updates"];
@@ -140,13 +145,14 @@ fn by_copy(public: &Path, target: &str) -> Result<String, CliError> {
     Ok(format!("{new} of {} files are new", files.len()))
 }
 
-/// The digest that a target's name begins with.
+/// Returns the SHA-256 digest that the name of a file in `targets/` starts with.
 fn digest_in(file: &Path) -> Option<&str> {
     let (digest, _) = file.strip_prefix("targets").ok()?.to_str()?.split_once('.')?;
     is_sha256(digest).then_some(digest)
 }
 
-/// Whether a copy need not be made again. Only whole files get a name, and a target's says what is in it.
+/// Returns whether `copy` is already up to date. For a file in `targets/`, comparing sizes is
+/// enough: its name contains its digest, and copies are renamed into place only when complete.
 fn is_same(file: &Path, from: &Path, copy: &Path) -> io::Result<bool> {
     let size = fs::metadata(from)?.len();
     if !fs::metadata(copy).is_ok_and(|there| there.is_file() && there.len() == size) {
@@ -155,7 +161,7 @@ fn is_same(file: &Path, from: &Path, copy: &Path) -> io::Result<bool> {
     Ok(digest_in(file).is_some() || fs::read(from)? == fs::read(copy)?)
 }
 
-/// The published files, in the order in which they may be seen by others.
+/// Lists the files to publish in a safe upload order, with the timestamp last.
 fn files(public: &Path) -> Result<Vec<PathBuf>, CliError> {
     let mut files = Vec::new();
     for part in PARTS {

@@ -1,4 +1,5 @@
-//! Channels of others.
+//! `rebootctl channel verify` and `rebootctl channel mirror`, which read a published channel from a
+//! URL or a directory.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use url::Url;
 use super::{common::say, edit::shown};
 use crate::error::CliError;
 
-/// Where a channel is.
+/// The location of a published channel: an HTTP server or a local directory.
 enum Source {
     Server(Remote),
     Folder(Folder),
@@ -30,7 +31,7 @@ impl Source {
             }
             _ if Path::new(text).is_dir() => Ok(Self::Folder(Folder::new(Path::new(text)))),
             _ => {
-                let said = format!("{text} is neither http://…, https://… nor a folder");
+                let said = format!("{text} is neither an http:// or https:// URL nor a directory");
                 Err(CliError::Failed(said))
             }
         }
@@ -51,9 +52,10 @@ impl Source {
     }
 }
 
-/// Reads all documents of a channel, and says what it has.
+/// Downloads and verifies all metadata of a channel, and prints its releases.
 pub(super) async fn verify(source: &str, root: &Path) -> Result<u8, CliError> {
-    // Nothing was seen before, and nothing is remembered.
+    // Use a temporary metadata store, so that verification starts from the trusted root alone and
+    // leaves no state.
     let store = tempfile::tempdir()?;
     let channel = Source::parse(source)?.open(&Client::new(root, store.path())).await?;
     let mut text = format!("signed until {}\n", channel.expires());
@@ -73,5 +75,5 @@ pub(super) async fn verify(source: &str, root: &Path) -> Result<u8, CliError> {
 pub(super) async fn mirror_to(source: &str, to: &Path, root: &Path) -> Result<u8, CliError> {
     let (channel, Copied { new, known }) = Source::parse(source)?.mirror(root, to).await?;
     let until = channel.expires();
-    say(&format!("{new} files came, {known} were there; signed until {until}\n"))
+    say(&format!("{new} files downloaded, {known} already present; signed until {until}\n"))
 }

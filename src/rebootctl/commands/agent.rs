@@ -1,4 +1,5 @@
-//! Commands that ask the agent.
+//! The subcommands that are a simple D-Bus call to the local agent, such as `explain`, `check`,
+//! `plan`, `apply` and `reboot`.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -58,7 +59,8 @@ pub async fn plan(output: Output) -> Result<u8, CliError> {
     output.print(&doc, |doc| plans::supply(doc, clock::wall()))
 }
 
-/// With what is known of the plan besides, if it can be had: the plan is shown all the same.
+/// Adds the details of the staged plan to `doc`. If they cannot be fetched, the plan is shown
+/// without them.
 async fn with_details(doc: SupplyDoc) -> SupplyDoc {
     let Some(plan) = &doc.staged else { return doc };
     let details = async {
@@ -69,7 +71,7 @@ async fn with_details(doc: SupplyDoc) -> SupplyDoc {
     SupplyDoc { details, ..doc }
 }
 
-/// What is new in the staged packages, or in `package`.
+/// Prints the changelogs of the staged packages, or only that of `package` if it is not empty.
 pub async fn changelogs(package: &str, output: Output) -> Result<u8, CliError> {
     let said = control_proxy().await?.changelogs(package).await?;
     let found = said.parse()?;
@@ -79,7 +81,7 @@ pub async fn changelogs(package: &str, output: Output) -> Result<u8, CliError> {
     output.print(&found, |found| plans::changelogs(found))
 }
 
-/// What becomes of everything that runs in a reboot.
+/// Prints what a reboot would do to each running service and container.
 pub async fn workloads(output: Output) -> Result<u8, CliError> {
     let doc = control_proxy().await?.workloads().await?.parse()?;
     output.print(&doc, render::outlook)?;
@@ -89,8 +91,8 @@ pub async fn workloads(output: Output) -> Result<u8, CliError> {
 pub async fn apply() -> Result<u8, CliError> {
     control_proxy().await?.apply().await?;
     print(
-        "asked; `rebootctl watch` shows how far it is, `rebootctl explain` what it waits for, \
-         `rebootctl cancel` takes it back\n",
+        "installation requested; `rebootctl watch` shows its progress, `rebootctl explain` shows what it is \
+            waiting for, `rebootctl cancel` cancels it\n",
     )
 }
 
@@ -102,7 +104,7 @@ pub(super) enum Start {
 }
 
 impl Start {
-    /// What `--now`, or its absence, asks for.
+    /// Returns the timing that the `--now` flag selects.
     pub(super) const fn from_flag(now: bool) -> Self {
         if now { Self::Now } else { Self::InWindow }
     }
@@ -110,14 +112,15 @@ impl Start {
 
 pub(super) async fn reboot(start: Start) -> Result<u8, CliError> {
     control_proxy().await?.reboot(start == Start::Now).await?;
-    print("asked; `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n")
+    print("reboot requested; `rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it\n")
 }
 
-/// What only the agent knows about a good configuration: it was not reloaded, or it leaves the kernel out.
+/// Prints the notes that only the agent can give on a valid configuration: that it is not in effect
+/// yet, or that it excludes kernel updates.
 pub(crate) async fn notes_on_config() -> Result<(), CliError> {
     let Ok(status) = reach::status().await else { return Ok(()) };
     if let Some(why) = &status.config_problem {
-        print(&format!("not in force yet: {why}\n"))?;
+        print(&format!("not in effect yet: {why}\n"))?;
     }
     let loaded = config::load(Path::new("/")).ok();
     if let Some(kernel) = loaded.and_then(|loaded| plans::kernel(&status, &loaded.settings)) {
@@ -126,16 +129,16 @@ pub(crate) async fn notes_on_config() -> Result<(), CliError> {
     Ok(())
 }
 
-/// Asks for a reboot that installs nothing.
+/// Requests a reboot that installs nothing, to test which workloads survive it.
 pub(super) async fn rehearse(start: Start) -> Result<u8, CliError> {
     control_proxy().await?.rehearse(start == Start::Now).await?;
     print(
-        "asked; `rebootctl explain` says what it waits for, and after the reboot what did not come back; \
-         `rebootctl cancel` takes it back\n",
+        "reboot rehearsal requested; `rebootctl explain` shows what it is waiting for and, after the reboot, \
+            which workloads did not come back; `rebootctl cancel` cancels it\n",
     )
 }
 
-/// Takes this machine as it is.
+/// Tells the agent to accept this machine's current state after a failed update or reboot.
 pub async fn accept(request: AcceptRequest, output: Output) -> Result<u8, CliError> {
     let said = control_proxy().await?.accept(Json::new(&request)?).await?;
     let doc = said.parse()?;
@@ -147,13 +150,13 @@ pub(crate) async fn cancel() -> Result<u8, CliError> {
     Ok(0)
 }
 
-/// Lets what failed be tried again.
+/// Allows a failed or rolled-back update to be tried again.
 pub async fn allow(name: &str, output: Output) -> Result<u8, CliError> {
     let lift = control_proxy().await?.allow(name).await?.parse()?;
     output.print(&lift, |lift| format!("allowed again: {}\n", lift.words().join(", ")))
 }
 
-/// Shows how far work on this machine has come, until it is interrupted.
+/// Shows the progress of staging and installing on this machine, until interrupted.
 pub async fn watch() -> Result<u8, CliError> {
     let status = status_proxy().await?;
     let terminal = io::stdout().is_terminal();
@@ -174,13 +177,13 @@ pub async fn watch() -> Result<u8, CliError> {
     }
 }
 
-/// Between two looks at how far work has come.
+/// Interval between polls of the agent's progress.
 const LOOK: Duration = Duration::from_millis(500);
-/// To the beginning of the line, and away with what is there.
+/// Terminal sequence that moves to the start of the line and erases it.
 const CLEAR: &str = "\r\x1b[K";
 
-/// A bar on a terminal, beside an answer that is waited for. Never ends; does nothing without a terminal,
-/// or where the agent does not say.
+/// Draws a progress bar on standard error while the caller waits for the agent. Runs until it is
+/// dropped, and draws nothing if there is no terminal or the agent reports no progress.
 async fn show_progress() -> Result<u8, CliError> {
     if !io::stderr().is_terminal() {
         return std::future::pending().await;

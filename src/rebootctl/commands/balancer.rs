@@ -1,4 +1,5 @@
-//! `balancer`: keeps the files of load balancers up to date with the keys of etcd, as confd does.
+//! `rebootctl balancer`: keeps the configuration files of load balancers in sync with keys in etcd,
+//! as confd does.
 
 use std::{collections::BTreeSet, error::Error, path::Path, time::Duration};
 
@@ -19,10 +20,11 @@ use crate::{
     error::CliError,
 };
 
-/// The longest pause between two tries.
+/// Upper limit of the back-off between retries.
 const MOST: Duration = Duration::from_secs(15);
 
-/// Runs until it is ended; with `onetime`, once.
+/// Updates the files whenever the keys in etcd change, until the process is stopped; with
+/// `--onetime`, only once.
 pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
     let access = if args.endpoint.is_empty() {
         configured(&args.config_root)?
@@ -39,12 +41,12 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
             }
             return Ok(u8::from(!troubles.is_empty()));
         }
-        // What has been said is not said again and again.
+        // Log each problem only when it first appears.
         for trouble in troubles.iter().filter(|trouble| !told.contains(*trouble)) {
             tracing::warn!("{trouble}");
         }
         if troubles.is_empty() && !told.is_empty() {
-            tracing::info!("all is well again");
+            tracing::info!("all earlier problems are resolved");
         }
         told = troubles;
         if told.is_empty() {
@@ -52,7 +54,7 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
             feed.changed().await;
         } else {
             tries += 1;
-            // A change may be what fixes it.
+            // Retry early if a key changes, because the change may fix the problem.
             let pause = backoff(tries).min(MOST);
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -62,7 +64,8 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
     }
 }
 
-/// Brings every file up to date; answers what kept some from it. The confdir is read again each time.
+/// Brings every generated file up to date, and returns the problems that occurred. The confd
+/// directory is read again each time.
 async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
     let said = |error: &(dyn Error + 'static)| chain(error);
     let (resources, bad) = match confd::load(&args.confdir, args.prefix.as_deref()) {
@@ -87,7 +90,7 @@ async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
         if !args.any_values {
             let (plain, odd) = keys.plain();
             let skipped =
-                |key| format!("{key} does not hold a plain word: it is left out (--any-values)");
+                |key| format!("{key} is skipped, because its name or value contains special characters (--any-values allows them)");
             troubles.extend(odd.iter().map(skipped));
             keys = plain;
         }
@@ -106,21 +109,20 @@ async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
     troubles
 }
 
-/// The keys, with those of machines that etcd has lost though they never said that they leave; and what
-/// kept this from being remembered.
+/// Returns `keys` plus the keys of machines that etcd has lost although they never announced that
+/// they were leaving. Also returns the error, if the list of machines could not be saved.
 fn complete(resource: &confd::Resource, store: Store, keys: &Keys) -> (Keys, Option<String>) {
     let memory = beside(&resource.dest, "listed");
     let known = state_file::read(&memory, listed::SCHEMA).unwrap_or_else(|error| {
-        tracing::warn!("which machines were listed is not known: {}", chain(&error));
+        tracing::warn!("cannot read the previous list of machines: {}", chain(&error));
         None
     });
     let now = Listed::after(known.as_ref(), store, &resource.prefix, keys);
     let missed = now.newly_missed(known.as_ref());
     if !missed.is_empty() {
         tracing::warn!(
-            "etcd does not list {} any more, and they have not said that they leave: was it set up again? \
-             They stay in {} as they were until they tell of themselves again. If they are gone for good: \
-             rm {}",
+            "etcd no longer lists {}, but they did not announce that they were leaving: was etcd set up again? \
+                They stay unchanged in {} until they report again. If they are permanently gone: rm {}",
             missed.join(", "),
             resource.dest.display(),
             memory.display()
@@ -131,7 +133,8 @@ fn complete(resource: &confd::Resource, store: Store, keys: &Keys) -> (Keys, Opt
     (now.complete(keys), written.err().map(|error| chain(&error)))
 }
 
-/// The etcd that this machine's configuration names, whatever its strategy is.
+/// Returns the etcd connection settings in this machine's configuration, regardless of its
+/// strategy.
 fn configured(root: &Path) -> Result<Access, CliError> {
     let loaded = config::load(root)?;
     Ok(Access::from(&loaded.settings.etcd))

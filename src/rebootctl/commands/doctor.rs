@@ -1,11 +1,12 @@
-//! `doctor`: gathers the facts; what they mean is decided in the core.
+//! `rebootctl doctor`: gathers facts about this machine, the lock and etcd.
+//! `lockkeeper_core::doctor` turns them into findings.
 
 use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
 use lockkeeper_api::agent::{ControlProxy, StatusDoc, StatusProxy};
 use lockkeeper_config::{
     self as config,
-    probes::Target as Asked,
+    probes::Target as ProbeKind,
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
@@ -40,10 +41,10 @@ use crate::{
     render,
 };
 
-/// The longest wait for the fleet's records.
+/// Time limit for reading the fleet's node records.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What `doctor --json` prints.
+/// The JSON document that `doctor --json` prints.
 #[derive(Debug, Serialize)]
 struct Document<'a> {
     schema: u32,
@@ -51,7 +52,8 @@ struct Document<'a> {
     findings: &'a [Finding],
 }
 
-/// Examines the lock at `target`, or this machine's, whose configuration is under `root`.
+/// Diagnoses the lock at `target` if it names an endpoint; otherwise diagnoses this machine and its
+/// lock, using the configuration under `root`.
 pub async fn doctor(
     output: Output,
     target: &Target,
@@ -66,7 +68,7 @@ pub async fn doctor(
     };
     let mut findings = examine(&facts);
     messages::add(&mut findings, &Reach::of(target).message_problems().await);
-    // The other findings say why a fleet cannot be read.
+    // If the fleet cannot be read, the other findings already explain why.
     if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
         && let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_TIMEOUT, Reach::of(target).fleet()).await
     {
@@ -81,7 +83,7 @@ pub async fn doctor(
     Ok(if trouble { TROUBLE } else { 0 })
 }
 
-/// A lock looked at from any machine.
+/// Gathers the facts about the lock at `--endpoint`, without inspecting this machine.
 async fn elsewhere(store: &SlotStore, target: &Target) -> Store {
     let access = access(target);
     let place = Place {
@@ -125,13 +127,15 @@ async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
     Facts { machine: Some(machine), store }
 }
 
-/// The files that the agent cannot use. Only root can test that, and only on the running system.
+/// Returns the problems with configured files that the agent cannot use. Only root can test that,
+/// and only on the running system.
 fn unusable_files(root: &Path, loaded: &config::Loaded) -> Option<Vec<String>> {
     let agent = Credentials::of_account(named_files::AGENT.user).filter(|_| root == "/")?;
     named_files::agent_problems(loaded, &agent).ok()
 }
 
-/// A file for etcd that this user may not read. That says nothing about the agent.
+/// Returns an etcd credential file that the current user may not read. The agent may still be able
+/// to read it.
 fn credential_denied(settings: &Settings) -> Option<String> {
     let Access { ca_file, cert_file, key_file, password_file, .. } = Access::from(&settings.etcd);
     let mut files = [ca_file, cert_file, key_file, password_file].into_iter().flatten();
@@ -141,7 +145,7 @@ fn credential_denied(settings: &Settings) -> Option<String> {
     denied.map(|file| file.display().to_string())
 }
 
-/// The lock that this machine's configuration names.
+/// Gathers the facts about the lock in this machine's configuration.
 async fn configured(settings: &Settings) -> Store {
     let etcd = &settings.etcd;
     let access = Access::from(etcd);
@@ -155,18 +159,19 @@ async fn configured(settings: &Settings) -> Store {
     place.facts(&SlotStore::Etcd(store)).await
 }
 
-/// `etcdctl` for the same etcd. It asks for the password of a user by itself.
+/// Returns an `etcdctl` command line for the etcd in `access`. The password file is omitted,
+/// because `etcdctl` prompts for the password.
 fn etcdctl(access: &Access) -> String {
     let open = Access { password_file: None, ..access.clone() };
     let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
     std::iter::once(start).chain(credentials(&open, '=')).collect()
 }
 
-/// Which lock, also for the commands that are printed.
+/// The lock that `doctor` examines, with the options to repeat in the commands that it suggests.
 struct Place<'a> {
     access: &'a Access,
     prefix: &'a str,
-    /// The groups to look at; all the store knows where none are given.
+    /// The groups to examine, or `None` for all groups in the store.
     groups: Option<&'a [String]>,
     target: String,
 }
@@ -195,7 +200,7 @@ impl Place<'_> {
         }
     }
 
-    /// The groups, each read by itself, so that one that cannot be read hides no other.
+    /// Reads each lock group separately, so that an unreadable group does not hide the others.
     async fn views(
         &self,
         store: &SlotStore,
@@ -221,7 +226,7 @@ impl Place<'_> {
     }
 }
 
-/// The agents that report to etcd, and the hub's clients that hold a slot in `views`.
+/// Returns the agents that report to etcd, and the hub's clients that hold a slot in `views`.
 async fn nodes<'a>(
     store: &SlotStore,
     views: impl Iterator<Item = &'a SlotsView>,
@@ -252,7 +257,8 @@ fn mode(settings: &Result<Settings, config::ConfigErrors>) -> Result<Mode, Strin
     }
 }
 
-/// What the agent says, whether the clock is right, and what any reboot would lose.
+/// Queries the system bus for the agent's status, whether the clock is synchronised, and what a
+/// reboot would do to the workloads.
 async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlook) {
     let bus = match zbus::Connection::system().await {
         Ok(bus) => bus,
@@ -266,34 +272,37 @@ async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlo
     (status(&bus).await, clock, outlook(&bus).await.unwrap_or_default())
 }
 
-/// What any reboot would lose, and which checks fail. Only root and the group may ask; an agent that does not
-/// answer is a finding of its own.
+/// Queries the agent for the workloads that a reboot would lose and the checks that fail. Returns
+/// `None` on any error: only root and the group `lockkeeper` may call this, and an unresponsive
+/// agent is a separate finding.
 async fn outlook(bus: &zbus::Connection) -> Option<Outlook> {
     let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
     outlook.parse().ok()
 }
 
-/// The packages of the staged plan that could not be saved.
+/// Returns the packages of the staged plan that cannot be rolled back, because their installed
+/// version could not be saved.
 async fn without_rollback() -> Option<Vec<String>> {
     let bus = zbus::Connection::system().await.ok()?;
     let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
     Some(details.parse().ok()??.without_way_back)
 }
 
-/// The admin's checks that cannot be run, as their files show; the executor would say the same.
+/// Returns a message for each health check or command probe whose program cannot be run. The files
+/// are tested by the same rules as in the executor.
 fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) -> Vec<String> {
     let programs = scripts::find(root, &scripts::folders("health.d")).into_iter();
     let programs = programs.map(|found| (format!("check {}", found.name), found.program));
     let probes = settings.iter().flat_map(|settings| &settings.probes);
     let commands = probes.filter_map(|probe| match &probe.target {
-        Asked::Command(argv) => {
+        ProbeKind::Command(argv) => {
             let program = Path::new(argv.first()?);
             Some((
                 format!("probe {}", probe.name),
                 trust::trusted(root, program).map_err(scripts::Unrunnable::from),
             ))
         }
-        Asked::Http { .. } | Asked::Tcp(_) => None,
+        ProbeKind::Http { .. } | ProbeKind::Tcp(_) => None,
     });
     let all = programs.chain(commands);
     all.filter_map(|(name, program)| Some(format!("{name} cannot be run: {}", program.err()?)))

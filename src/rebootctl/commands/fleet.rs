@@ -1,4 +1,4 @@
-//! `nodes`, `forecast`, `metrics` and `notify`.
+//! The subcommands for monitoring the fleet: `nodes`, `forecast`, `metrics` and `notify`.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -24,10 +24,10 @@ use crate::{
     output::{Output, for_people, json_line, print, write},
 };
 
-/// Between two looks of `nodes --watch`.
+/// Interval between polls of the fleet in `nodes --watch`.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// An object by node id, in the order asked for.
+/// Serializes machines as a JSON object keyed by node id, keeping the requested sort order.
 struct Listed<'a>(&'a [(&'a String, &'a Machine)]);
 
 impl Serialize for Listed<'_> {
@@ -63,7 +63,8 @@ pub async fn nodes(output: Output, listing: Listing, target: Target) -> Result<u
     write(&format!("{clear}{shown}"))?;
     loop {
         tokio::time::sleep(WATCH).await;
-        // Agents and members of etcd restart during the very updates that are being watched.
+        // Keep going after errors: agents and etcd members restart during the very updates that are
+        // being watched.
         match reach.fleet().await.and_then(|seen| show(&seen)) {
             Ok(text) if text != shown => {
                 write(&format!("{clear}{text}"))?;
@@ -100,7 +101,8 @@ pub async fn metrics() -> Result<u8, CliError> {
     write(&status_proxy().await?.metrics().await?)
 }
 
-/// The agent sends it, so the test meets the same user and sandbox as real messages.
+/// Has the agent send a test notification, so that the test runs as the same user and in the same
+/// sandbox as real ones.
 pub async fn notify_test() -> Result<u8, CliError> {
     let tested = control_proxy().await?.notify_test().await?.parse()?;
     for one in &tested {

@@ -1,4 +1,5 @@
-//! `halt` and `resume`: of the fleet, in every group that is meant, or not at all without a word.
+//! `rebootctl halt` and `rebootctl resume`. The change must reach the fleet in every selected
+//! group; if it does not, the command reports that instead of failing silently.
 
 use std::{fmt::Write, time::Duration};
 
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{args::Target, error::CliError, output::print};
 
-/// Halts the group that is named, or all of this machine's.
+/// Halts the group given with `--group`, or else all groups of this machine.
 pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Result<u8, CliError> {
     let since = clock::wall();
     let for_secs = lasts.map(|lasts| lasts.as_secs().max(1));
@@ -26,7 +27,7 @@ pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Re
         since.checked_add(jiff::SignedDuration::from_secs(secs))
     };
     let expires = for_secs.map(ends).transpose().map_err(|error| {
-        CliError::Failed(format!("--for is longer than can be counted: {error}"))
+        CliError::Failed(format!("the duration of --for is too long: {error}"))
     })?;
     let halt = Halt { reason: reason.clone(), by: admin()?, since, release: None, expires };
     let reach = Reach::of(&target);
@@ -43,11 +44,11 @@ pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Re
     for (group, before, after) in each(&reach, groups, op, reason).await? {
         if after.halt.is_none() {
             return Err(CliError::Store(format!(
-                "group {group} is not halted: the lock server has no halt (docs/fleet-lock.md)"
+                "group {group} is not halted: the lock server does not support halts (see docs/fleet-lock.md)"
             )));
         }
         for old in before.halts().filter(|old| after.halts().any(|kept| kept == *old)) {
-            let _ = writeln!(text, "group {group} is halted already {}", describe(old));
+            let _ = writeln!(text, "group {group} is already halted {}", describe(old));
         }
         if !after.halts().any(|kept| (&kept.by, &kept.reason) == (&halt.by, &halt.reason)) {
             eprintln!(
@@ -59,7 +60,8 @@ pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Re
     print(&text)
 }
 
-/// Lifts a halt of the group that is named, or of this machine's groups: see [`lifted_by`].
+/// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`lifted_by`]
+/// selects the halt.
 pub async fn resume(reason: String, target: Target) -> Result<u8, CliError> {
     let reach = Reach::of(&target);
     let (groups, untouched) = match (&reach, &target.group) {
@@ -89,8 +91,9 @@ pub async fn resume(reason: String, target: Target) -> Result<u8, CliError> {
     print(&text)
 }
 
-/// The groups of this machine that a `resume` changes, and the locks of the others. One halt is selected among
-/// all groups, so that `halt --group a` and `resume` do not lift a failure in group b.
+/// Returns the groups of this machine that `resume` changes, and the locks of its other groups. One
+/// halt is selected across all groups, so that `halt --group a` followed by `resume` does not lift
+/// a halt caused by a failure in group b.
 fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliError> {
     if let [first, _, ..] = doc.locks.as_slice()
         && let Some(error) = &first.error
@@ -99,7 +102,8 @@ fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliEr
     }
     let lifted = lifted_by(&admin()?, doc.locks.iter().flat_map(LockDoc::halts));
     if lifted.is_empty() {
-        // This machine's own halt, if it has one, is lifted whatever its strategy is.
+        // With no local halt to lift, check that `resume` would reach the fleet. A local halt is
+        // lifted regardless of the strategy.
         reaches_fleet(&doc, "resume")?;
         return Ok((doc.groups, Vec::new()));
     }
@@ -108,14 +112,14 @@ fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliEr
     Ok((changed.into_iter().map(|lock| lock.group).collect(), untouched))
 }
 
-/// `by WHO: REASON`, with the time limit if there is one.
+/// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.
 fn describe(halt: &Halt) -> String {
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
     one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
 }
 
-/// Makes a change to each of the groups; answers with their locks before and after. What was done before
-/// one failed is said.
+/// Applies `op` to each group, and returns each group's lock before and after. If it fails for one
+/// group, the error names the groups that were already changed.
 async fn each(
     reach: &Reach,
     groups: Vec<String>,
@@ -131,7 +135,7 @@ async fn each(
             Err(error) => {
                 let names: Vec<&str> = done.iter().map(|(group, ..)| group.as_str()).collect();
                 return Err(error.but(&format!(
-                    "done for group {}, but not for {group}: type it again",
+                    "done for group {}, but not for {group}: run the command again",
                     names.join(", ")
                 )));
             }
@@ -140,8 +144,8 @@ async fn each(
     Ok(done)
 }
 
-/// The group that is meant at an etcd that is named. One that is meant by no name must exist: nobody would
-/// hear of the change.
+/// Returns the group to change at `--endpoint`. Without `--group`, fails if the store has groups
+/// but none is called "default", because no machine would see the change.
 async fn known_group(reach: &Reach, target: &Target) -> Result<String, CliError> {
     if let Some(group) = &target.group {
         return Ok(group.clone());
@@ -151,13 +155,13 @@ async fn known_group(reach: &Reach, target: &Target) -> Result<String, CliError>
         return Ok(DEFAULT_GROUP.to_owned());
     }
     Err(CliError::Failed(format!(
-        "nobody there is in group {DEFAULT_GROUP:?}; say which is meant: --group {}",
+        "no machine at this endpoint is in group {DEFAULT_GROUP:?}; select a group: --group {}",
         one_line(&known.join(", or --group "))
     )))
 }
 
-/// Whether others hear of what is changed at this machine's agent. If not, it fails with the command that
-/// reaches them, unless this machine is all there is.
+/// Checks that a change made through the local agent reaches other machines. If it would not, fails
+/// and suggests a command that does, unless this is a standalone machine.
 fn reaches_fleet(doc: &StatusDoc, verb: &str) -> Result<(), CliError> {
     if !["off", "reboot"].contains(&doc.strategy.as_str()) {
         return Ok(());
@@ -171,8 +175,7 @@ fn reaches_fleet(doc: &StatusDoc, verb: &str) -> Result<(), CliError> {
     let there = etcd.map_or(" --endpoint http://ETCD:2379".to_owned(), |etcd| options(&etcd));
     let groups = doc.groups.iter().map(|group| format!("rebootctl {verb} --group {group}{there}"));
     Err(CliError::Failed(format!(
-        "strategy is {:?}: this machine takes turns with nobody, and no other would hear of it. For the \
-         fleet: {}",
+        "strategy is {:?}: this machine does not share a lock, so no other machine would see the change. For the fleet, run: {}",
         doc.strategy,
         groups.collect::<Vec<_>>().join("; ")
     )))

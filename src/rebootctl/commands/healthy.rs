@@ -1,4 +1,5 @@
-//! `rebootctl healthy`: has this machine proved itself healthy since it was last disturbed?
+//! `rebootctl healthy`: reports whether this machine has passed its health checks since its last
+//! update or reboot.
 
 use std::time::Duration;
 
@@ -8,31 +9,31 @@ use tokio::time::{Instant, sleep};
 use super::reach;
 use crate::{error::CliError, output::print};
 
-/// Between two looks.
+/// Interval between polls of the agent's status.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What a phase says of the machine.
+/// The machine's health, as implied by the agent's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
-    /// It is as it was before, or as good.
+    /// The machine has not been changed, or has passed its health checks since.
     Given,
-    /// It was disturbed, and is being looked at, or not yet.
+    /// The machine is being updated or rebooted, and has not passed its health checks yet.
     Awaited,
-    /// It failed.
+    /// The update or reboot failed.
     Failed,
 }
 
-/// The boot whose health is asked for.
+/// Selects the boot whose health `rebootctl healthy` reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Boot {
-    /// This one, even if a reboot is requested.
+    /// The current boot, even if a reboot has been requested.
     Current,
-    /// The one after a requested reboot, if there is a request.
+    /// The boot after the requested reboot, or the current boot if none has been requested.
     Requested,
 }
 
-/// Waits at most for `limit` until it has, or has failed to. An agent that does not answer may yet.
-/// Without a `limit`, it is always the current boot that counts.
+/// Waits up to `limit` until the machine is healthy or has failed, and keeps retrying an
+/// unreachable agent meanwhile. If `limit` is zero, always reports on the current boot.
 pub(super) async fn healthy(limit: Duration, boot: Boot) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
     let with_request = boot == Boot::Requested && !limit.is_zero();

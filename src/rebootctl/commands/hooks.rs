@@ -1,4 +1,5 @@
-//! `hooks`: which of the admin's programs run where, and which cannot.
+//! `rebootctl hooks`: lists the administrator's hooks for each point of an update, and reports
+//! those that cannot be run.
 
 use std::path::Path;
 
@@ -16,30 +17,30 @@ use crate::{
     render::table,
 };
 
-/// A hook, or what lies where one was meant to be.
+/// An entry of `rebootctl hooks`: a hook, or a misplaced file or directory in `hooks.d`.
 #[derive(Debug, Serialize)]
 pub struct Hook {
-    /// The point; empty where there is none.
+    /// The hook point, such as `pre-lock`; empty for a misplaced entry.
     pub point: String,
-    /// Its name.
     pub name: String,
-    /// Where it is.
+    /// Path of the hook's file.
     pub file: String,
-    /// It is ended after so many seconds.
+    /// The hook is killed after this many seconds.
     pub timeout_secs: u64,
-    /// Its failures change nothing.
+    /// Whether a failure of the hook is ignored.
     pub advisory: bool,
-    /// Why it cannot be run.
+    /// Why the hook cannot be run, if it cannot.
     pub problem: Option<String>,
 }
 
+/// The JSON document that `hooks --json` prints.
 #[derive(Debug, Serialize)]
 struct Document {
     schema: u32,
     hooks: Vec<Hook>,
 }
 
-/// Lists the hooks below `root`; ends with 1 where one cannot be run.
+/// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run.
 pub fn hooks(output: Output, root: &Path) -> Result<u8, CliError> {
     let settings = config::load(root)?.settings;
     let hooks = look(root, &settings.hooks);
@@ -54,13 +55,13 @@ pub fn hooks(output: Output, root: &Path) -> Result<u8, CliError> {
 
 fn rendered(hooks: &[Hook]) -> String {
     if hooks.is_empty() {
-        return "no hooks: each belongs into /etc/lockkeeper/hooks.d/POINT\n".to_owned();
+        return "no hooks: to add one, put it into /etc/lockkeeper/hooks.d/POINT\n".to_owned();
     }
     let rows = hooks.iter().map(|hook| {
         let point = if hook.point.is_empty() { "-" } else { &hook.point };
         let runs = match &hook.problem {
             Some(why) => format!("CANNOT RUN: {why}"),
-            None if hook.advisory => "its failures change nothing".to_owned(),
+            None if hook.advisory => "advisory: failures are ignored".to_owned(),
             None => format!("up to {} s", hook.timeout_secs),
         };
         [point, &hook.name, &hook.file, &runs].map(str::to_owned)
@@ -68,7 +69,8 @@ fn rendered(hooks: &[Hook]) -> String {
     table(["POINT", "HOOK", "FILE", "RUNS"], rows)
 }
 
-/// Those that have a say and cannot be run: a sentence each.
+/// Returns a message for each hook that cannot be run, except advisory hooks, whose failure does
+/// not affect an update.
 pub(crate) fn unrunnable(root: &Path, settings: Option<&Settings>) -> Vec<String> {
     let settings = settings.map_or_else(|| Settings::default().hooks, |all| all.hooks.clone());
     let with_a_say = look(root, &settings).into_iter().filter(|hook| !hook.advisory);
@@ -95,7 +97,7 @@ fn look(root: &Path, settings: &Hooks) -> Vec<Hook> {
             }
         })
     });
-    // Beside the folders of the points: nothing ever runs there.
+    // Entries of `hooks.d` that are not the directory of a hook point are never run.
     let beside = scripts::find(root, &scripts::folders("hooks.d")).into_iter();
     let beside = beside.filter(|found| Point::named(&found.name).is_none()).map(|found| Hook {
         point: String::new(),
@@ -104,7 +106,7 @@ fn look(root: &Path, settings: &Hooks) -> Vec<Hook> {
         timeout_secs: 0,
         advisory: false,
         problem: Some(format!(
-            "nothing runs here; a hook belongs into the folder of its point: {}",
+            "nothing runs here; put the hook into the directory of its point: {}",
             Point::ALL.map(Point::word).join(", ")
         )),
     });
@@ -147,7 +149,7 @@ mod tests {
         assert_eq!(
             said.len(),
             2,
-            "a message that is not sent keeps nobody from an update: {said:?}"
+            "an on-failure hook that cannot run does not block updates: {said:?}"
         );
         assert!(said[0].contains("20-drain") && said[0].contains("not exec"), "{said:?}");
         assert!(said[1].contains("pre-boot cannot be run: nothing runs here"), "{said:?}");

@@ -1,4 +1,5 @@
-//! `run`: an admin's command, with a slot and on the drained machine.
+//! `rebootctl run`: runs an administrator's command while this machine holds a lock slot and is
+//! drained.
 
 use std::{
     ffi::OsString,
@@ -14,18 +15,19 @@ use tokio::time::{sleep, timeout};
 
 use crate::{error::CliError, output::for_people};
 
-/// Between two questions to the agent.
+/// Interval between polls of the agent.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long a signal is put off while the agent is told that the command is not running.
+/// How long to delay exiting after a signal, so that the agent can be told that the command is not
+/// running.
 const LAST_WORD: Duration = Duration::from_secs(5);
 
-/// Runs `command` in this machine's turn, for which it waits `limit` at most.
+/// Runs `command` once this machine has a lock slot and is drained. Waits at most `limit` for that.
 pub async fn run(
     command: &[OsString],
     reason: Option<String>,
     limit: Option<Duration>,
 ) -> Result<u8, CliError> {
-    let (program, args) = command.split_first().ok_or_else(|| failed("no command is given"))?;
+    let (program, args) = command.split_first().ok_or_else(|| failed("no command was given"))?;
     let mut signals =
         Signals::catch().map_err(|error| failed(format!("cannot catch signals: {error}")))?;
     let bus = zbus::Connection::system().await?;
@@ -40,7 +42,7 @@ pub async fn run(
         () = sleep(limit.unwrap_or(Duration::MAX)) => Err(failed("timed out")),
     };
     if let Err(error) = turn {
-        // If the agent does not hear this, it notices that we have gone.
+        // If this call does not reach the agent, it notices that we have disconnected from the bus.
         let _ = timeout(LAST_WORD, session.control.end_turn()).await;
         return Err(error.but("the command was not run"));
     }
@@ -57,7 +59,7 @@ pub async fn run(
     };
     let back = tokio::select! {
         back = session.finish(scheduled.as_deref()) => back,
-        () = interrupted => Err(failed("interrupted: `rebootctl explain` says how the machine is")),
+        () = interrupted => Err(failed("interrupted: `rebootctl explain` shows the machine's state")),
     };
     match back {
         Err(error) if code == 0 => return Err(error),
@@ -67,7 +69,8 @@ pub async fn run(
     Ok(code)
 }
 
-/// The agent knows its caller by the connection, so all calls use the same one.
+/// The D-Bus connection of one `rebootctl run`. The agent identifies its caller by the connection,
+/// so all calls must use the same one.
 struct Session<'a> {
     bus: &'a zbus::Connection,
     control: ControlProxy<'a>,
@@ -86,8 +89,9 @@ impl Session<'_> {
         }
     }
 
-    /// Ends the turn, and waits until the slot is given back. A machine that is about to go down still
-    /// looks healthy, so there the turn is left for the next boot to end.
+    /// Tells the agent that the command has ended, and waits until the slot is released. A machine
+    /// that is about to shut down still looks healthy, so in that case the slot is kept until after
+    /// the next boot.
     async fn finish(&mut self, scheduled_before: Option<&str>) -> Result<(), CliError> {
         while scheduled_shutdown().is_some_and(|now| Some(now.as_str()) != scheduled_before) {
             self.wait("keeping the slot for the scheduled shutdown").await;
@@ -113,7 +117,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Asks until the agent answers: the command may have restarted it.
+    /// Fetches the state of our turn; with `ended`, also reports that the command has ended.
+    /// Retries until the agent responds, because the command may have restarted it.
     async fn ask(&mut self, ended: bool) -> Result<TurnDoc, CliError> {
         loop {
             let said =
@@ -133,7 +138,9 @@ impl Session<'_> {
         sleep(LOOK).await;
     }
 
-    /// Standard output belongs to the command. The terminal may have gone.
+    /// Prints a status line unless it repeats the previous one. Uses standard error, because
+    /// standard output belongs to the command, and ignores write errors, because the terminal may
+    /// be gone.
     fn say(&mut self, text: &str) {
         if self.said != text {
             let line = one_line(&for_people(text));

@@ -1,10 +1,10 @@
-//! `leave`: this machine says goodbye to its fleet.
+//! `rebootctl leave`: removes this machine from its fleet.
 //!
-//! Its agent must not run: it would tell the fleet of itself again, or take a slot meanwhile. At a shutdown it
-//! has ended by then, and the bus may be gone, too.
+//! The agent must be stopped first, or it would publish its record again or take a slot meanwhile.
+//! During a shutdown the agent has already exited, and the system bus may be gone too.
 //!
-//! Root runs this. So only the admin's configuration says where the lock is, and with which secrets it is
-//! reached; what the agent has noted of that is just compared.
+//! This command runs as root, so it takes the lock's address and credentials only from the
+//! administrator's configuration. The agent's own record of its lock is only compared with that.
 
 use std::{path::Path, time::Duration};
 
@@ -32,10 +32,10 @@ use super::reach::control_proxy;
 use crate::{error::CliError, output::print};
 
 const AGENT: &str = "lockkeeperd.service";
-/// The agent ends, or starts, within this.
+/// Time limit for the agent to stop or start.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Leaves the lock that is configured below `root`.
+/// Removes this machine from the lock that is configured under `root`.
 pub async fn leave(root: &Path) -> Result<u8, CliError> {
     let settings = config::load(root)?.settings;
     let dir = root.join("var/lib/lockkeeper");
@@ -43,16 +43,17 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     let used = used.map_err(|error| CliError::failed(&error))?;
     if used.is_some_and(|used| !used.is_same_lock(&settings.lock_choice())) {
         return Err(CliError::Failed(
-            "this machine has a part in another lock than the one that is configured: see what it waits for \
-             with `rebootctl status`, then leave again"
+            "this machine still uses a different lock than the configured one: check what it is waiting for \
+                with `rebootctl status`, then run `rebootctl leave` again"
                 .to_owned(),
         ));
     }
     if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
-        return print("this machine takes turns with nobody\n");
+        return print("this machine does not share a lock with other machines\n");
     }
     let id = node::id().map_err(|error| CliError::failed(&error))?;
-    // An agent that has something to finish goes on with it; the phase may change until it has ended.
+    // Do not stop an agent that has a cycle to finish. The phase can change until the agent has
+    // exited, so it is checked again below.
     let state = state_to_leave_in(&dir, &id)?;
     let bus = match zbus::Connection::system().await {
         Ok(bus) if runs(&bus).await => bus,
@@ -66,7 +67,7 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
         }
         stop_agent(&bus).await?;
         if is_beginning_cycle(state_to_leave_in(&dir, &id)?) {
-            return Err(CliError::Failed("a cycle has just begun: leave again".to_owned()));
+            return Err(CliError::Failed("a cycle has just begun: run `rebootctl leave` again".to_owned()));
         }
         leave_lock(&settings, &dir, &id).await
     });
@@ -74,10 +75,11 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
         left = stop_and_leave => left,
         _ = signals.received() => Err(CliError::Failed("interrupted".to_owned())),
     };
-    // The machine is still in the fleet. Without its agent it would get no updates, and might keep a slot.
+    // Leaving failed, so restart the agent: without it the machine would get no updates, and might
+    // keep a slot.
     if left.is_err() {
         match start_agent(&bus).await {
-            Ok(()) => eprintln!("rebootctl: this machine has not left; {AGENT} runs again"),
+            Ok(()) => eprintln!("rebootctl: this machine has not left; {AGENT} is running again"),
             Err(why) => eprintln!(
                 "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT}`"
             ),
@@ -86,15 +88,16 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     left
 }
 
-/// Whether the machine holds a slot for a cycle that can still be cancelled.
+/// Returns whether the machine holds a slot for a cycle that can still be cancelled.
 fn is_beginning_cycle(state: Option<State>) -> bool {
     state.is_some_and(|state| state.phase.called_off().is_some())
 }
 
-/// Withdraws this machine's ticket, slot and record. The agent must not run.
+/// Removes this machine's queue ticket, slot and node record from the lock store. The agent must
+/// not be running.
 async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, CliError> {
     let Some(state) = state_to_leave_in(dir, id)? else {
-        return print("this machine has never had a part in the lock\n");
+        return print("this machine has never used the lock\n");
     };
     let (store, groups) = (configured::store(settings, dir), settings.lock_groups());
     store.leave(&groups, id, &state.nonce).await?;
@@ -103,19 +106,21 @@ async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, Cli
     Ok(0)
 }
 
-/// The state of the agent, if it has one; an error if something is half done there.
+/// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because
+/// the machine must then keep its slot.
 fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
     let state = state_file::read::<State>(&dir.join(FILE), SCHEMA);
     let state = state.map_err(|error| CliError::failed(&error))?;
     let fingerprint = node::fingerprint().map_err(|error| CliError::failed(&error))?;
     let boot = BootId(boot_id().map_err(|error| CliError::failed(&error))?);
-    // On a clone whose agent has never started, the ticket and the slot in the state are the template's.
+    // On a cloned machine whose agent has never started, the ticket and slot in the state file
+    // belong to the original machine.
     let state =
         state.filter(|state| origin(state, &fingerprint, &boot) != Some(Origin::AnotherMachine));
     match &state {
         Some(State { phase, .. }) if !may_leave(phase) => Err(CliError::Failed(format!(
-            "this machine keeps its slot: an update or a reboot is half done here ({}). If it is gone for \
-             good, free the slot from another machine: rebootctl unlock {id}",
+            "this machine keeps its slot, because an update or reboot is unfinished ({}). If the machine is \
+                going away permanently, release the slot from another machine: rebootctl unlock {id}",
             phase.word()
         ))),
         _ => Ok(state),
@@ -129,7 +134,7 @@ async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let late = |_| CliError::Failed(format!("{AGENT} does not end: stop it, then leave again"));
+    let late = |_| CliError::Failed(format!("{AGENT} did not stop in time: stop it, then run `rebootctl leave` again"));
     tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(late)
 }
 

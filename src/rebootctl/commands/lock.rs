@@ -1,4 +1,5 @@
-//! Commands about the reboot lock.
+//! The subcommands that show or change the reboot lock: `status`, `lock`, `unlock`, `set-max`,
+//! `queue` and `history`.
 
 use std::{
     collections::BTreeMap,
@@ -81,8 +82,9 @@ pub async fn lock(
     Ok(0)
 }
 
-/// The machine that `word` names, and the group to lock it in. An unknown word is an id: FleetLock clients choose
-/// their own, and scripts invent them to reserve a slot.
+/// Returns the machine that `query` names, and the group to lock it in. An unknown name is used as
+/// the id, because FleetLock clients choose their own ids, and scripts invent ids to reserve a
+/// slot.
 async fn machine_to_lock(word: &str, mut target: Target) -> Result<(Known, Target), CliError> {
     let reach = Reach::of(&target);
     let fleet = match reach.fleet().await {
@@ -110,10 +112,12 @@ async fn machine_to_lock(word: &str, mut target: Target) -> Result<(Known, Targe
     Ok((found, target))
 }
 
-/// Takes a node's slots away: in one group, or in all where it has one.
+/// Releases a node's slots: in the group given with `--group`, or else in every group where it
+/// holds one.
 pub async fn unlock(word: Option<String>, reason: String, target: Target) -> Result<u8, CliError> {
     let reach = Reach::of(&target);
-    // Not every hub lists its fleet. That matters only if the slot is not found without the list.
+    // Not every hub lists its fleet. An error here matters only if the slot cannot be found without
+    // that list.
     let fleet = reach.fleet().await;
     let (locks, other_locks) = locks_to_search(&reach, &target, fleet.as_ref().ok()).await?;
     let id = match &word {
@@ -137,8 +141,8 @@ pub async fn unlock(word: Option<String>, reason: String, target: Target) -> Res
         .find(|h| h.node == id && ["applying", "undoing"].contains(&h.phase.as_str()));
     if let Some(holder) = busy {
         eprintln!(
-            "warning: {} was last seen installing packages. That goes on, and the next machine may begin \
-             beside it: `rebootctl halt` prevents that",
+            "warning: {} was last seen installing packages. The installation continues, and the next machine \
+                may start its own meanwhile: `rebootctl halt` prevents that",
             one_line(&holder.name)
         );
     }
@@ -154,7 +158,7 @@ pub async fn unlock(word: Option<String>, reason: String, target: Target) -> Res
     }
 }
 
-/// The locks that `unlock` may change, and those of the groups that `--group` excludes.
+/// Returns the locks that `unlock` may change, and the locks of the groups that `--group` excludes.
 async fn locks_to_search(
     reach: &Reach,
     target: &Target,
@@ -165,7 +169,7 @@ async fn locks_to_search(
         group.is_some_and(|group| fleet.is_some_and(|fleet| fleet.groups.contains_key(group)));
     let mut locks = if listed { Vec::new() } else { reach.locks(group).await? };
     if let Some(error) = locks.iter().find_map(|lock| lock.error.as_ref()) {
-        return Err(CliError::Store(format!("who holds a slot is not known: {}", error.text)));
+        return Err(CliError::Store(format!("cannot determine which nodes hold a slot: {}", error.text)));
     }
     if let Some(fleet) = fleet {
         let phase =
@@ -179,7 +183,8 @@ async fn locks_to_search(
     Ok(locks.into_iter().partition(|lock| group.is_none_or(|group| lock.group == group)))
 }
 
-/// The id of the machine that `word` names. A holder of one of `locks` is preferred to any other machine.
+/// Returns the id of the machine that `query` names. A holder of one of `locks` takes precedence
+/// over other machines.
 fn machine_to_unlock(
     word: &str,
     locks: &[LockDoc],
@@ -191,7 +196,7 @@ fn machine_to_unlock(
             return Ok(Some(found.id));
         }
     }
-    // Whole ids may be of machines that never told of themselves.
+    // Accept a complete id as it is: it may belong to a machine that has never reported.
     Ok(is_whole_id(word).then(|| word.to_ascii_lowercase()))
 }
 
@@ -254,7 +259,8 @@ pub async fn history(output: Output, target: Target) -> Result<u8, CliError> {
     output.print(&entries, |entries| render::history(entries))
 }
 
-/// Where no group is named, a machine of several is asked about its first: that is said, beside the answer.
+/// Without `--group`, a command acts on the first of this machine's groups. If there are more,
+/// prints a note about that to standard error.
 async fn say_which(target: &Target) -> Result<(), CliError> {
     if target.group.is_some() || !target.endpoint.is_empty() {
         return Ok(());
@@ -263,12 +269,12 @@ async fn say_which(target: &Target) -> Result<(), CliError> {
         && !others.is_empty()
     {
         let others = others.join(", --group ");
-        writeln!(io::stderr(), "group {first}; this machine is in others, too: --group {others}")?;
+        writeln!(io::stderr(), "group {first}; this machine is also in other groups: --group {others}")?;
     }
     Ok(())
 }
 
-/// Makes a change; answers with the lock before and after.
+/// Applies an administrator's operation to the lock, and returns the lock before and after.
 async fn change(
     op: AdminOp,
     reason: String,

@@ -1,4 +1,5 @@
-//! `migrate`: carries another program's lock over; what is to be done is decided in the core.
+//! `rebootctl migrate`: imports another program's lock or settings. `lockkeeper_core::migrate`
+//! decides which changes to make.
 
 use std::path::Path;
 
@@ -19,7 +20,7 @@ use crate::{
     output::{print, print_json},
 };
 
-/// What `migrate --json` prints.
+/// The JSON document that `migrate locksmith --json` and `migrate airlock --json` print.
 #[derive(Debug, Serialize)]
 struct Document<'a> {
     schema: u32,
@@ -28,7 +29,7 @@ struct Document<'a> {
     plan: &'a Plan,
 }
 
-/// Runs `migration`.
+/// Runs a `rebootctl migrate` subcommand.
 pub async fn run(migration: &Migration) -> Result<u8, CliError> {
     match migration {
         Migration::Locksmith(args) => carry(Source::Locksmith, args).await,
@@ -58,20 +59,21 @@ async fn carry(source: Source, args: &SourceArgs) -> Result<u8, CliError> {
     Ok(u8::from(plan.refuses()))
 }
 
-/// The etcd that this machine's configuration names, also while the strategy is still "off".
+/// Opens the etcd lock store in this machine's configuration, even while the strategy is still
+/// "off".
 fn configured(root: &Path) -> Result<SlotStore, CliError> {
     let settings = config::load(root)?.settings;
     if matches!(settings.strategy, Strategy::Reboot | Strategy::FleetLock) {
-        let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until \
-                   the lock is carried over";
+        let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until the lock is migrated";
         return Err(CliError::Failed(why.to_owned()));
     }
     let access = Access::from(&settings.etcd);
     Ok(SlotStore::Etcd(EtcdStore::new(&access, &settings.etcd.prefix)))
 }
 
-/// locksmith's ids are machine ids, of which ours are made. airlock's come from its clients, and are
-/// the same at our hub.
+/// Maps a holder id of the other program to a lockkeeper node id. locksmith uses machine ids, from
+/// which node ids are derived. airlock's ids come from its clients, which send the same ids to our
+/// hub, so they need no mapping.
 fn ours_of(source: Source, id: &str) -> Option<String> {
     match source {
         Source::Locksmith => node::id_of(id),

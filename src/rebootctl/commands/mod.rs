@@ -1,4 +1,4 @@
-//! One function a command.
+//! Dispatches the parsed command line to the function that implements each subcommand.
 
 mod agent;
 mod balancer;
@@ -31,7 +31,7 @@ use super::{
     probe, windows,
 };
 
-/// Runs `args`.
+/// Runs the subcommand in `args`, and returns its exit code.
 pub async fn run(args: Args) -> Result<u8, CliError> {
     match args.command {
         Command::Status(args) => lock::status(args).await,
@@ -90,7 +90,8 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         Command::Balancer(args) => balancer::run(&args).await,
         Command::Migrate { from } => migrate::run(&from).await,
         Command::Windows(args) => {
-            // Which place in a spread is this node's depends on the release: show the first.
+            // A node's position in the spread depends on the release, so show the earliest
+            // position.
             let here = windows::Here { root: Path::new("/"), now: clock::wall(), place: 0.0 };
             Ok(windows::run(&args, here, &mut io::stdout(), &mut io::stderr())?)
         }

@@ -1,4 +1,5 @@
-//! Which lock a command is about: the agent's, through its bus, or one in etcd, directly.
+//! Connects a command to the reboot lock: through the local agent over D-Bus, or directly to etcd
+//! with `--endpoint`.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -23,22 +24,22 @@ use crate::{
     error::CliError,
 };
 
-/// Deadline of one request to etcd.
+/// Time limit for one request to etcd.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The group that is meant where nothing is said and no agent is asked.
+/// The lock group to use with `--endpoint` when `--group` is not given.
 pub(crate) const DEFAULT_GROUP: &str = "default";
 
-/// The way to the lock.
+/// How a command accesses the reboot lock.
 pub enum Reach {
-    /// Through the agent.
+    /// Through the local agent, over D-Bus.
     Agent,
-    /// Straight to the store.
+    /// Directly in the lock store.
     Store(SlotStore),
 }
 
 impl Reach {
-    /// What the command line asks for.
+    /// Uses etcd directly if `--endpoint` is given, and the local agent otherwise.
     pub fn of(target: &Target) -> Self {
         if target.endpoint.is_empty() {
             return Self::Agent;
@@ -46,7 +47,7 @@ impl Reach {
         Self::Store(SlotStore::Etcd(EtcdStore::new(&access(target), &target.prefix)))
     }
 
-    /// The locks of every group, or of the one that is asked for.
+    /// Returns the lock of `group`, or the locks of all groups if it is `None`.
     pub async fn locks(&self, group: Option<&str>) -> Result<Vec<LockDoc>, CliError> {
         let locks = match self {
             Self::Agent => status().await?.locks,
@@ -70,7 +71,8 @@ impl Reach {
         }
     }
 
-    /// The lock of one group: the one that is asked for, or the one that is meant.
+    /// Returns the lock of `group`. If it is `None`, uses the agent's first group, or "default"
+    /// with `--endpoint`.
     pub async fn lock(&self, group: Option<&str>) -> Result<LockDoc, CliError> {
         let first = || LockDoc { group: DEFAULT_GROUP.to_owned(), ..LockDoc::default() };
         match (self, group) {
@@ -83,7 +85,7 @@ impl Reach {
         }
     }
 
-    /// Makes a change; answers with the lock before and after.
+    /// Applies a change to a group's lock, and returns the lock before and after.
     pub async fn change(
         &self,
         group: Option<&str>,
@@ -103,7 +105,7 @@ impl Reach {
         Ok((doc(&before), doc(&after)))
     }
 
-    /// All nodes' records.
+    /// Returns the records of all nodes, by node id.
     pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
         match self {
             Self::Agent => Ok(status_proxy().await?.nodes().await?.parse()?),
@@ -111,13 +113,14 @@ impl Reach {
         }
     }
 
-    /// All machines and groups.
+    /// Returns all machines and lock groups of the fleet.
     pub async fn fleet(&self) -> Result<Fleet, CliError> {
         if let Self::Store(store) = self {
             return Ok(store.fleet().await?);
         }
         match status_proxy().await?.fleet().await {
-            // The agent has not been restarted since an upgrade.
+            // The running agent predates the `Fleet` method: it has not been restarted since an
+            // upgrade.
             Err(error) if is_unknown_method(&error) => {
                 let machines = self
                     .nodes()
@@ -130,7 +133,8 @@ impl Reach {
         }
     }
 
-    /// Why messages do not arrive; nothing if the agent or the store does not answer, which `doctor` reports anyway.
+    /// Returns the reasons why notifications are not delivered. Returns none if the agent or the
+    /// store does not respond, which `doctor` reports separately.
     pub(crate) async fn message_problems(&self) -> Vec<String> {
         let asked = async {
             match self {
@@ -143,7 +147,7 @@ impl Reach {
         tokio::time::timeout(TIMEOUT, asked).await.ok().flatten().unwrap_or_default()
     }
 
-    /// What happened to a group.
+    /// Returns the history of a lock group.
     pub async fn history(&self, group: Option<&str>) -> Result<Vec<Entry>, CliError> {
         let group = self.name(group);
         match self {
@@ -152,7 +156,8 @@ impl Reach {
         }
     }
 
-    /// The agent knows which group is meant by no name.
+    /// Returns the group name to send. Without a group, the agent gets an empty name and chooses
+    /// the group itself.
     fn name<'a>(&self, group: Option<&'a str>) -> &'a str {
         group.unwrap_or(match self {
             Self::Agent => "",
@@ -161,12 +166,12 @@ impl Reach {
     }
 }
 
-/// How the command line says that etcd is reached.
+/// Returns the etcd connection settings given on the command line.
 pub fn access(target: &Target) -> Access {
     given(&target.endpoint, &target.credentials)
 }
 
-/// The same, for any endpoints.
+/// Builds etcd connection settings from endpoints and credential options.
 pub fn given(endpoints: &[String], credentials: &Credentials) -> Access {
     Access {
         endpoints: endpoints.to_vec(),
@@ -179,13 +184,14 @@ pub fn given(endpoints: &[String], credentials: &Credentials) -> Access {
     }
 }
 
-/// How `rebootctl` is told the same on its command line.
+/// Formats `access` as `rebootctl` options, for use in suggested commands.
 pub fn options(access: &Access) -> String {
     let endpoints = access.endpoints.iter().flat_map(|url| [" --endpoint ", url]);
     endpoints.map(str::to_owned).chain(credentials(access, ' ')).collect()
 }
 
-/// Certificates and user as options; both programs have the same names for them.
+/// Formats the certificate and user options, which have the same names in `rebootctl` and
+/// `etcdctl`. `separator` goes between an option and its value.
 pub(crate) fn credentials(access: &Access, sign: char) -> impl Iterator<Item = String> {
     let path = |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string());
     let options = [
@@ -198,7 +204,7 @@ pub(crate) fn credentials(access: &Access, sign: char) -> impl Iterator<Item = S
     options.into_iter().filter_map(move |(name, value)| Some(format!(" --{name}{sign}{}", value?)))
 }
 
-/// The agent's status.
+/// Fetches the local agent's status.
 pub async fn status() -> Result<StatusDoc, CliError> {
     Ok(status_proxy().await?.status().await?.parse()?)
 }
@@ -210,17 +216,17 @@ fn only(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {
     found.ok_or_else(|| {
         let known = known.join(", ");
         CliError::Failed(format!(
-            "this node is not in group {group:?}; it is in {known} (other groups: --endpoint)"
+            "this node is not in group {group:?}; it is in {known} (use --endpoint for other groups)"
         ))
     })
 }
 
-/// The agent, for everyone.
+/// Connects to the agent's read-only D-Bus interface, which any user may call.
 pub(crate) async fn status_proxy() -> Result<StatusProxy<'static>, CliError> {
     Ok(StatusProxy::new(&zbus::Connection::system().await?).await?)
 }
 
-/// The agent, for admins.
+/// Connects to the agent's control interface, which only root and the group `lockkeeper` may call.
 pub(crate) async fn control_proxy() -> Result<ControlProxy<'static>, CliError> {
     Ok(ControlProxy::new(&zbus::Connection::system().await?).await?)
 }

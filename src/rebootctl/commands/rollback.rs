@@ -1,4 +1,5 @@
-//! `rebootctl rollback`.
+//! `rebootctl rollback`: previews the rollback of the last update, asks for confirmation, and
+//! requests it from the agent.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -35,8 +36,8 @@ pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
     print(&format!(
-        "the rollback is requested, and queues for a slot {when}\n\
-         `rebootctl explain` says what it waits for, `rebootctl cancel` takes it back\n"
+        "the rollback is requested, and queues for a slot {when}\n`rebootctl explain` shows what it is waiting \
+            for, `rebootctl cancel` cancels it\n"
     ))
 }
 

@@ -1,4 +1,5 @@
-//! `stale`: what runs on old files, seen without the agent.
+//! `rebootctl stale`: lists the services that use deleted or replaced files. Works without the
+//! agent.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -27,7 +28,7 @@ pub async fn stale(output: Output) -> Result<u8, CliError> {
     let loaded = config::load(Path::new("/"));
     let settings = loaded.map_err(|errors| CliError::Config(errors.to_string()))?.settings;
     let rules = Rules {
-        // Who asks wants to see.
+        // List stale services even if restarts are turned off, since the user asked for the list.
         mode: match settings.services.restart {
             Mode::Off => Mode::List,
             other => other,
@@ -36,7 +37,7 @@ pub async fn stale(output: Output) -> Result<u8, CliError> {
         by_reboot: settings.services.by_reboot,
         ignore: settings.workloads.ignore,
     };
-    // Only root can read it, and sees all processes.
+    // Only root can read the record of restarted services, just as only root sees all processes.
     let done = restarted::read(Path::new(RESTARTED)).unwrap_or_default();
     let systemd = Systemd::new(zbus::Connection::system().await?);
     let looked = stale::look(&systemd, &rules, &done).await;

@@ -1,4 +1,6 @@
-//! `migrate unattended-upgrades`; what its options mean is decided in the core.
+//! `rebootctl migrate unattended-upgrades`: writes the equivalent lockkeeper drop-in, and
+//! optionally disables unattended-upgrades. `lockkeeper_core::migrate::unattended` translates the
+//! options.
 
 use std::{
     fmt::Write as _,
@@ -21,25 +23,26 @@ use crate::{
     output::{print, print_json},
 };
 
-/// The drop-in's name: weaker than those of the administrator's that are numbered higher.
+/// File name of the generated drop-in. The administrator's drop-ins with higher numbers override
+/// it.
 const NAME: &str = "20-unattended-upgrades.toml";
 
-/// What `--json` prints, and the text is made of.
+/// The result of the migration. `--json` prints it, and the text output is formatted from it.
 #[derive(Debug, Serialize)]
 struct Document {
     schema: u32,
     dry_run: bool,
-    /// The file, and what is, or would be, in it. None when nothing can be written.
+    /// The drop-in that is written, or would be in a dry run. `None` if nothing can be written.
     drop_in: Option<DropIn>,
-    /// What has no equivalent.
+    /// The options of unattended-upgrades that were not migrated.
     left: Vec<Left>,
-    /// The file that puts unattended-upgrades out of work, where that was asked for and possible.
+    /// The file that disables unattended-upgrades, if `--switch-over` was given and is possible.
     switched_over: Option<PathBuf>,
-    /// Why that was asked for and is not done.
+    /// Why unattended-upgrades was not disabled although `--switch-over` was given.
     not_switched_over: Option<String>,
-    /// It will still run.
+    /// Whether unattended-upgrades will still run after the migration.
     still_on: bool,
-    /// lockkeeper installs nothing.
+    /// Whether lockkeeper's strategy is "off", so that it installs nothing.
     #[serde(skip)]
     off: bool,
 }
@@ -50,7 +53,7 @@ struct DropIn {
     toml: String,
 }
 
-/// Carries the configuration over.
+/// Migrates the configuration of unattended-upgrades, and prints the result.
 pub async fn run(args: &UnattendedArgs) -> Result<u8, CliError> {
     let options = unattended::read(args.apt_config.as_deref()).await;
     let options = options.map_err(|error| CliError::failed(&error))?;
@@ -100,7 +103,8 @@ async fn carry(args: &UnattendedArgs, options: &Options) -> Result<Document, Cli
     Ok(document)
 }
 
-/// What the administrator has set is not overruled.
+/// Drops the translated settings that the administrator has already set in `/etc/lockkeeper`, so
+/// that they are not overridden.
 fn spare(translation: &mut Translation, root: &Path) -> Result<(), CliError> {
     let loaded = config::load(root)?;
     let own = root.join("etc/lockkeeper");
@@ -113,13 +117,14 @@ fn spare(translation: &mut Translation, root: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether the drop-in is there as it should be. One that says something else is somebody's.
+/// Returns whether the drop-in already exists with this content. Fails if it has other content,
+/// which may be an administrator's edit.
 fn is_there(file: &Path, toml: &str) -> Result<bool, CliError> {
     let why = match fs::read_to_string(file) {
         Ok(text) if text == toml => return Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Ok(_) => {
-            "is there already and says something else: look at it, remove it, and run this again"
+            "already exists with different content: review it, remove it, and run this again"
                 .to_owned()
         }
         Err(error) => format!("cannot be read: {error}"),
@@ -134,13 +139,13 @@ fn write(file: &Path, toml: &str) -> Result<(), CliError> {
     written.map_err(failed)
 }
 
-/// Only where lockkeeper installs updates instead.
+/// Disables unattended-upgrades, but only if lockkeeper will install updates in its place.
 async fn switch_over(args: &UnattendedArgs, document: &mut Document) {
     let why = if document.drop_in.is_none() {
-        "first the above must be settled".to_owned()
+        "resolve the options above first".to_owned()
     } else if document.off {
-        "strategy is \"off\", and then nothing would install updates here: choose one in \
-         /etc/lockkeeper/lockkeeper.toml, and run this again"
+        "strategy is \"off\", so nothing would install updates here: choose a strategy in \
+            /etc/lockkeeper/lockkeeper.toml, and run this again"
             .to_owned()
     } else if args.dry_run {
         document.switched_over = Some(args.config_root.join(unattended::SWITCH));
@@ -169,7 +174,7 @@ fn text(document: &Document) -> String {
     }
     let (open, rest): (Vec<_>, Vec<_>) = document.left.iter().partition(|left| left.blocks);
     for (title, left) in [
-        ("Nothing is written before you have settled, in /etc/lockkeeper:", open),
+        ("Nothing is written until you have configured these in /etc/lockkeeper:", open),
         ("Not carried over:", rest),
     ] {
         if !left.is_empty() {
@@ -186,29 +191,29 @@ fn text(document: &Document) -> String {
     text.push('\n');
     text.push_str(&standing(document));
     if !document.dry_run && document.drop_in.is_some() {
-        text.push_str("Let the agent read it: systemctl reload lockkeeperd\n");
+        text.push_str("Reload the agent to apply it: systemctl reload lockkeeperd\n");
     }
     text
 }
 
-/// What becomes of unattended-upgrades.
+/// Returns the sentences that say whether unattended-upgrades still runs after the migration.
 fn standing(document: &Document) -> String {
     if let Some(file) = &document.switched_over {
         let file = file.display();
         return if document.dry_run {
-            format!("{file} would be written, and unattended-upgrades run no more.\n")
+            format!("{file} would be written, and unattended-upgrades would be disabled.\n")
         } else {
-            format!("unattended-upgrades runs no more. To have it back: rm {file}\n")
+            format!("unattended-upgrades is disabled. To enable it again: rm {file}\n")
         };
     }
     let not = document.not_switched_over.as_ref();
     let mut text = not.map_or_else(String::new, |why| format!("Not switched over: {why}.\n"));
     text.push_str(match (document.still_on, document.off || document.drop_in.is_none()) {
         (false, _) => "unattended-upgrades does not run here.\n",
-        (true, true) => "unattended-upgrades goes on to install updates here, as before.\n",
+        (true, true) => "unattended-upgrades continues to install updates here, as before.\n",
         (true, false) => {
-            "unattended-upgrades goes on to run beside lockkeeper, without a slot, a window or a way \
-             back: run this with --switch-over when you are content with the above.\n"
+            "unattended-upgrades continues to run alongside lockkeeper, without a slot, a window or a \
+                rollback: run this with --switch-over once you are satisfied with the settings above.\n"
         }
     });
     text

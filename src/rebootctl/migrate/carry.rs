@@ -1,4 +1,5 @@
-//! Carrying a lock over: what our store has, and the changes that a plan makes to it.
+//! Imports another program's lock: reads the current state of lockkeeper's store, and applies a
+//! migration plan to it.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +14,7 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use lockkeeper_lock::{SlotStore, StoreError, fleetlock::wire};
 
-/// What is in our store for each group that was `found`.
-///
-/// # Errors
-/// When the store cannot be read.
+/// Reads the current state in lockkeeper's store of each valid group in `found`.
 pub async fn look(store: &SlotStore, found: &Found) -> Result<BTreeMap<String, Here>, StoreError> {
     let known = store.groups().await?;
     let mut here = BTreeMap::new();
@@ -33,11 +31,12 @@ pub async fn look(store: &SlotStore, found: &Found) -> Result<BTreeMap<String, H
     Ok(here)
 }
 
-/// Makes the changes, in the name of `by`. Where the store refuses one, because somebody was quicker,
-/// the group is left as it is by then, and the plan says so.
+/// Applies the plan's changes, recorded as made by `by`. If the store refuses a change because of a
+/// concurrent one, the group is left partly migrated, and is marked as stopped in `plan`.
 ///
 /// # Errors
-/// When the store cannot be reached; then some changes may have been made. To run it again is safe.
+/// Fails if the store cannot be reached; some changes may have been made by then. It is safe to run
+/// again.
 pub async fn apply(store: &SlotStore, plan: &mut Plan, by: &str) -> Result<(), StoreError> {
     let source = plan.source;
     for (group, step) in &mut plan.groups {
@@ -64,8 +63,8 @@ fn ops(source: Source, changes: &Changes) -> Vec<AdminOp> {
     first.iter().map(lock).chain(max).chain(later.iter().map(lock)).collect()
 }
 
-/// A slot as our hub would have given it to a client of airlock's, so that the client can give it
-/// back there; one of locksmith's is taken by hand.
+/// Builds the slot holder for an imported holder. An airlock client gets the slot as if our hub had
+/// granted it, so that it can release it there. A locksmith holder gets a manually locked slot.
 fn claim(source: Source, held: &Held) -> Holder {
     let nonce = match source {
         Source::Locksmith => "",

@@ -1,4 +1,4 @@
-//! etcd's v2 API, as far as a reader needs it.
+//! A minimal read-only client for etcd's v2 API, in which locksmith keeps its lock.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use lockkeeper_lock::{StoreError, etcd::Access};
 use reqwest::{Client, StatusCode};
 use serde::Deserialize;
 
-/// Keys that do not exist, in the API's own numbers.
+/// The error code of etcd's v2 API for a key that does not exist.
 const NOT_FOUND: u32 = 100;
-/// Far more than the semaphores of any fleet.
+/// Limit on the size of a response; far more than the semaphores of any fleet need.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
 #[derive(Deserialize)]
@@ -32,12 +32,12 @@ struct Refusal {
     message: String,
 }
 
-/// All values below `prefix`, from the first endpoint that can be reached.
+/// Reads all keys and values under `prefix` from the first endpoint that can be reached.
 pub(super) async fn read(
     access: &Access,
     prefix: &str,
 ) -> Result<BTreeMap<String, String>, StoreError> {
-    let mut last = StoreError::Unusable { what: "no endpoints are given".to_owned() };
+    let mut last = StoreError::Unusable { what: "no endpoints were given".to_owned() };
     for url in &access.endpoints {
         match at(access, url, prefix).await {
             Err(error @ StoreError::Unreachable { .. }) => last = error,
@@ -54,7 +54,7 @@ async fn at(
 ) -> Result<BTreeMap<String, String>, StoreError> {
     let unusable = |what: String| StoreError::Unusable { what: format!("{url}: {what}") };
     let base = url.trim_end_matches('/');
-    // A quorum's answer, not what this member happens to know.
+    // Request a quorum read, because this member's own copy may be out of date.
     let query = "recursive=true&quorum=true";
     let path = format!("{base}/v2/keys/{}?{query}", prefix.trim_matches('/'));
     let mut request = client(access, url).map_err(unusable)?.get(path);
@@ -84,24 +84,24 @@ fn client(access: &Access, url: &str) -> Result<Client, String> {
 fn understand(status: StatusCode, body: &[u8]) -> Result<BTreeMap<String, String>, String> {
     if status.is_success() {
         let answer: Answer = serde_json::from_slice(body)
-            .map_err(|error| format!("its answer is not etcd's ({error})"))?;
+            .map_err(|error| format!("the response is not from etcd ({error})"))?;
         let mut values = BTreeMap::new();
         gather(answer.node, &mut values);
         return Ok(values);
     }
     match serde_json::from_slice(body) {
         Ok(Refusal { error_code: NOT_FOUND, .. }) => Ok(BTreeMap::new()),
-        Ok(Refusal { error_code, message }) => Err(format!("etcd says: {message} ({error_code})")),
+        Ok(Refusal { error_code, message }) => Err(format!("etcd returned an error: {message} ({error_code})")),
         Err(_) if status == StatusCode::NOT_FOUND => Err(
             "does not serve etcd's v2 API, in which locksmith keeps its lock: start that etcd with \
              --enable-v2 (3.6 and later cannot)"
                 .to_owned(),
         ),
-        Err(_) => Err(format!("answers {status}")),
+        Err(_) => Err(format!("unexpected HTTP status {status}")),
     }
 }
 
-/// The leaves of the tree.
+/// Adds the keys and values of all leaves under `node` to `values`.
 fn gather(node: Node, values: &mut BTreeMap<String, String>) {
     if let Some(value) = node.value {
         values.insert(node.key, value);

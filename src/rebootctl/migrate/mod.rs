@@ -1,4 +1,5 @@
-//! Other programs' reboot locks, read once and never written, and what becomes of them in ours.
+//! The I/O of `rebootctl migrate`: reads the reboot lock of locksmith or airlock, which is never
+//! modified, and imports it into lockkeeper's store. Also reads and disables unattended-upgrades.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ pub mod unattended;
 
 pub use carry::{apply, look};
 
-/// The values below the keys of `source`, by key. None is no error.
+/// Reads all etcd keys and values under the prefix of `source`. Finding none is not an error.
 ///
 /// # Errors
-/// When etcd cannot be reached, or does not serve what is asked for.
+/// Fails if etcd cannot be reached, or does not serve the API version that `source` uses.
 pub async fn read(source: Source, access: &Access) -> Result<BTreeMap<String, String>, StoreError> {
     match source {
         Source::Locksmith => keys_api::read(access, source.prefix()).await,

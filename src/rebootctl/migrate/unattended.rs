@@ -1,5 +1,5 @@
-//! unattended-upgrades' configuration, as apt sees it, what of it can start, and how it is put out of
-//! work.
+//! Reads the configuration of unattended-upgrades through apt, detects which of its parts are
+//! installed and enabled, and disables it for `migrate unattended-upgrades --switch-over`.
 
 use std::{
     fs, io,
@@ -17,45 +17,41 @@ use lockkeeper_host::{
 };
 use lockkeeper_systemd::files::starts;
 
-/// Says that unattended-upgrades is not to run any more. The package removes it with itself, so that
-/// the machine is not left without any updates.
+/// The apt configuration file that disables unattended-upgrades. Removing lockkeeper's package also
+/// removes this file, so that the machine is not left without any updates.
 pub const SWITCH: &str = "etc/apt/apt.conf.d/99lockkeeper";
 
 const SWITCHED: &str = "\
 // Made by `rebootctl migrate unattended-upgrades --switch-over`: lockkeeper updates this machine.
-// Remove this file to have unattended-upgrades back.
+// Remove this file to enable unattended-upgrades again.
 APT::Periodic::Unattended-Upgrade \"0\";
 Unattended-Upgrade::InstallOnShutdown \"false\";
 ";
 
-/// unattended-upgrades could not be put out of work. Nothing is changed then.
+/// Why unattended-upgrades could not be disabled. Nothing has been changed in that case.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SwitchError {
-    /// A file cannot be written or removed.
+    /// The switch-over file cannot be written or removed.
     #[error("cannot write {}", path.display())]
     File {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// apt cannot be asked.
+    /// Running `apt-config` failed.
     #[error(transparent)]
     Apt(#[from] CommandError),
-    /// apt reads something else after our file.
-    #[error("{} is overruled by what apt reads after it{}: take that out, and run this again", path.display(), named(.by))]
+    /// A file that apt reads later overrides the switch-over file.
+    #[error("{} is overridden by a file that apt reads later{}: remove that setting, and run this again", path.display(), format_file_list(.by))]
     Overruled {
-        /// Our file.
+        /// Path of the switch-over file.
         path: PathBuf,
-        /// Files that may have done it.
+        /// The files that may override it.
         by: Vec<PathBuf>,
     },
 }
 
-/// All options of apt. `apt_config`: what apt reads before anything else, if not the system's.
-///
-/// # Errors
-/// When apt-config cannot be run.
+/// Reads all of apt's options with `apt-config dump`. If `apt_config` is given, it is passed to apt
+/// as `APT_CONFIG`.
 pub async fn read(apt_config: Option<&Path>) -> Result<Options, CommandError> {
     let dump = Command::new("apt-config").args(["dump", "--format", "%F=%V%n"]);
     let dump = match apt_config {
@@ -65,7 +61,7 @@ pub async fn read(apt_config: Option<&Path>) -> Result<Options, CommandError> {
     Ok(Options::parse(&dump.output().await?))
 }
 
-/// What of unattended-upgrades there is below `root`.
+/// Returns which parts of unattended-upgrades are installed and enabled on the system at `root`.
 #[must_use]
 pub fn installed(root: &Path) -> Installed {
     Installed {
@@ -75,11 +71,8 @@ pub fn installed(root: &Path) -> Installed {
     }
 }
 
-/// Puts unattended-upgrades out of work, below `root`, and sees that apt sees it so; answers with the
-/// file that does it.
-///
-/// # Errors
-/// When that is not possible; see [`SwitchError`].
+/// Disables unattended-upgrades on the system at `root`, and verifies with apt that this took
+/// effect. Returns the path of the file that disables it.
 pub(crate) async fn switch_over(
     root: &Path,
     apt_config: Option<&Path>,
@@ -98,22 +91,19 @@ pub(crate) async fn switch_over(
     Err(SwitchError::Overruled { path, by })
 }
 
-/// Whether it was put out of work by us.
+/// Returns whether `--switch-over` has disabled unattended-upgrades.
 #[must_use]
 pub(crate) fn is_switched_over(root: &Path) -> bool {
     root.join(SWITCH).exists()
 }
 
-/// Writes a file for everybody to read, durably, whatever the umask.
-///
-/// # Errors
-/// When the file system says no.
+/// Writes a file durably and makes it world-readable, regardless of the umask.
 pub fn put(path: &Path, text: &str) -> io::Result<()> {
     state_file::replace(path, text.as_bytes(), 0o644)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
 }
 
-/// Files that apt reads after `ours` and that speak of unattended-upgrades.
+/// Returns the files that apt reads after `ours` and that mention unattended-upgrades.
 fn read_later(root: &Path, ours: &Path) -> Vec<PathBuf> {
     let parts = ours.parent().and_then(|parts| fs::read_dir(parts).ok()).into_iter().flatten();
     let mut parts: Vec<PathBuf> = parts.filter_map(|entry| Some(entry.ok()?.path())).collect();
@@ -126,7 +116,7 @@ fn read_later(root: &Path, ours: &Path) -> Vec<PathBuf> {
     later.chain([root.join("etc/apt/apt.conf")]).filter(speaks).collect()
 }
 
-fn named(files: &[PathBuf]) -> String {
+fn format_file_list(files: &[PathBuf]) -> String {
     let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     if files.is_empty() { String::new() } else { format!(" ({})", files.join(", ")) }
 }
