@@ -1,4 +1,5 @@
-//! The semaphores of locksmith and airlock, as they lie in their etcd.
+//! Parses and validates the semaphores that locksmith and airlock store in etcd, so that `rebootctl
+//! migrate` can import them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,35 +7,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::lock::semaphore::{MEMBERS_GROUP, is_group_name};
 
-/// Whose lock is read.
+/// The program whose reboot lock is imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Source {
-    /// Flatcar's reboot manager: etcd v2.
+    /// locksmith, Flatcar's reboot manager, which uses etcd's v2 API.
     Locksmith,
-    /// The `FleetLock` server in front of Zincati: etcd v3.
+    /// airlock, the `FleetLock` server for Zincati, which uses etcd's v3 API.
     Airlock,
 }
 
-/// One of their holders, with the node id it has here.
+/// A slot holder in the other program's lock, with its node id in lockkeeper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Held {
-    /// Their id.
+    /// The holder's id in the other program.
     pub id: String,
-    /// Ours.
+    /// The holder's node id in lockkeeper.
     pub node: String,
 }
 
-/// One of their semaphores.
+/// The semaphore of one group in the other program's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Semaphore {
-    /// How many may be down at once; at least 1.
+    /// How many nodes may be down at once; at least 1.
     pub max: u32,
-    /// Who holds a slot; at most `max`.
+    /// The nodes that hold a slot; at most `max`.
     pub held: Vec<Held>,
 }
 
-/// What was found, by the group's name here; or why it is not understood.
+/// The other program's semaphores by lockkeeper group name, with an error for each that is invalid.
 pub type Found = BTreeMap<String, Result<Semaphore, ForeignError>>;
 
 /// Why a group cannot be migrated.
@@ -46,32 +47,32 @@ pub enum ForeignError {
     SameGroup(String),
 }
 
-/// What is wrong with one key or its value.
+/// Why an etcd key of the other program, or its value, is not a valid semaphore.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    #[error("not a key of a semaphore")]
+    #[error("not a semaphore key")]
     NotASemaphoreKey,
-    #[error("{MEMBERS_GROUP} is a group of lockkeeper's own")]
+    #[error("the group name {MEMBERS_GROUP} is reserved by lockkeeper")]
     ReservedGroup,
-    #[error("{} cannot be the name of a group here (letters, digits, \".\" and \"-\" only)", shown(.0))]
+    #[error("{} is not a valid group name in lockkeeper (letters, digits, \".\" and \"-\" only)", quote_untrusted(.0))]
     GroupName(String),
-    #[error("not a semaphore of {}'s ({error}): {}", .program.word(), shown(.value))]
+    #[error("not a valid {} semaphore ({error}): {}", .program.name(), quote_untrusted(.value))]
     Malformed { program: Source, error: serde_json::Error, value: String },
-    #[error("its max is no number of slots: {}", shown(.0))]
+    #[error("max is not a valid number of slots: {}", quote_untrusted(.0))]
     Max(String),
-    #[error("{holders} hold a slot, and its max is {max}")]
+    #[error("{holders} nodes hold a slot, but max is {max}")]
     TooManyHolders { holders: usize, max: u32 },
-    #[error("its numbers do not add up: {}", shown(.0))]
+    #[error("the numbers of free and held slots do not add up to max: {}", quote_untrusted(.0))]
     Inconsistent(String),
-    #[error("a holder's id cannot be that of a node: {}", shown(.0))]
+    #[error("a holder's id is not a valid node id: {}", quote_untrusted(.0))]
     HolderId(String),
     #[error("{0} holds two slots")]
     DuplicateHolder(String),
 }
 
-/// The group of a locksmith or a lockkeeper that names none.
+/// The group of a machine that configures none, in both locksmith and lockkeeper.
 const DEFAULT: &str = "default";
-/// A longer text is no id of a node.
+/// Maximum length of a node id, in bytes.
 const LONGEST_ID: usize = 256;
 
 #[derive(Deserialize)]
@@ -88,7 +89,7 @@ struct Airlock {
 }
 
 impl Source {
-    /// Its name.
+    /// Returns the program's name, for messages.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -97,7 +98,7 @@ impl Source {
         }
     }
 
-    /// All its keys begin so.
+    /// Returns the prefix of all of the program's keys in etcd.
     #[must_use]
     pub const fn prefix(self) -> &'static str {
         match self {
@@ -106,8 +107,8 @@ impl Source {
         }
     }
 
-    /// Makes out the semaphores among `values`, by key. `node` answers the id that one of their ids
-    /// has here, if it is an id of a machine that can be told.
+    /// Parses the program's semaphores from etcd keys and their `values`. `node` maps a holder's id
+    /// to its lockkeeper node id; if it returns `None`, the id is used unchanged.
     #[must_use]
     pub fn read(
         self,
@@ -161,7 +162,8 @@ impl Source {
         Ok(Semaphore { max, held: held(ids, node)? })
     }
 
-    /// Max, free slots if it says so, and the holders' ids.
+    /// Parses a semaphore's JSON into its `max`, its free slots (if the format has them) and its
+    /// holders' ids.
     fn parse(self, value: &str) -> Result<(i64, Option<i64>, Vec<String>), serde_json::Error> {
         match self {
             Self::Locksmith => serde_json::from_str(value).map(|their: Locksmith| {
@@ -175,7 +177,8 @@ impl Source {
     }
 }
 
-/// Their holders with the ids they have here: each once, and none under a name that is none.
+/// Maps the holders' ids to lockkeeper node ids. Fails on an invalid id, or if a node appears
+/// twice.
 fn held(ids: Vec<String>, node: impl Fn(&str) -> Option<String>) -> Result<Vec<Held>, Problem> {
     let mut nodes = BTreeSet::new();
     ids.into_iter()
@@ -192,7 +195,7 @@ fn held(ids: Vec<String>, node: impl Fn(&str) -> Option<String>) -> Result<Vec<H
         .collect()
 }
 
-/// Whether a group may be called so here.
+/// Checks that `group` is a valid group name in lockkeeper, and is not reserved.
 fn named(group: &str) -> Result<(), Problem> {
     if group == MEMBERS_GROUP {
         return Err(Problem::ReservedGroup);
@@ -200,7 +203,7 @@ fn named(group: &str) -> Result<(), Problem> {
     if is_group_name(group) { Ok(()) } else { Err(Problem::GroupName(group.to_owned())) }
 }
 
-/// A text from outside: quoted, and not too long.
-fn shown(text: &str) -> String {
+/// Quotes and truncates untrusted text for an error message.
+fn quote_untrusted(text: &str) -> String {
     format!("{:?}", text.chars().take(LONGEST_ID).collect::<String>())
 }

@@ -1,4 +1,5 @@
-//! Carrying another program's reboot lock over: their semaphores and ours in, a plan out.
+//! Plans the import of another program's reboot lock, for `rebootctl migrate`. Compares the
+//! semaphores of locksmith or airlock with lockkeeper's groups, and returns the changes to make.
 
 use std::{
     collections::BTreeMap,
@@ -16,56 +17,58 @@ use super::{
 mod foreign;
 pub mod unattended;
 
-/// What is here under a group's name.
+/// The current state of a lock group in lockkeeper's store, before the migration.
 #[derive(Clone, Debug, Default)]
 pub struct Here {
-    /// The store knows the group.
+    /// Whether the group exists in the store.
     pub known: bool,
-    /// The group as it is, or as it would be if it were made.
+    /// The group's slots and queue, or the defaults if the group does not exist yet.
     pub view: SlotsView,
-    /// Somebody has set its max by hand.
+    /// Whether an administrator has set the group's `max` manually.
     pub max_set: bool,
 }
 
-/// What is to be done, group by group.
+/// The changes that a lock migration makes, for each group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Plan {
-    /// Whose lock is carried over.
+    /// The program whose lock is imported.
     pub source: Source,
-    /// The groups, by name.
+    /// The outcome for each group, by group name.
     pub groups: BTreeMap<String, Move>,
 }
 
-/// What is to be done in one group.
+/// The planned or actual outcome of migrating one lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Move {
-    /// To be changed; perhaps in nothing.
+    /// The group can be migrated with these changes, which may be empty.
     Go(Changes),
-    /// Nothing of the group is changed, and why.
+    /// The group is left unchanged, for the given reason.
     Refused(String),
-    /// Changed in part: somebody else was quicker. Running it again does the rest, or says why not.
+    /// The group was only partly migrated, because of a concurrent change. Running the migration
+    /// again finishes it, or reports why it cannot.
     Stopped(String),
 }
 
-/// What is to be changed in one group.
+/// The changes that a migration makes to one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Changes {
-    /// The group is not known here yet.
+    /// Whether the migration creates the group in lockkeeper's store.
     pub created: bool,
-    /// Max before and after, where it changes.
+    /// The group's `max` before and after, if it changes.
     pub max: Option<(u32, u32)>,
-    /// Who gets a slot.
+    /// The holders that get a slot in lockkeeper's lock.
     pub take: Vec<Held>,
-    /// Who has one already.
+    /// The holders that already have a slot in lockkeeper's lock.
     pub present: Vec<Held>,
-    /// So many of `take` fit in before max is raised. They go first, so that nobody else takes the
-    /// slots that are theirs.
+    /// How many holders of `take` fit before `max` is raised. They are locked first, so that no
+    /// other node takes their slots.
     #[serde(skip)]
     pub first: usize,
 }
 
-/// Decides what is to be done for `found`; `here` has what is in our store under the same names.
+/// Plans the migration of the groups in `found`. `local_groups` holds the state of the groups with
+/// the same names in lockkeeper's store.
 #[must_use]
 pub fn plan(source: Source, found: &Found, here: &BTreeMap<String, Here>) -> Plan {
     let none = Here::default();
@@ -103,7 +106,8 @@ fn changes(
     })
 }
 
-/// Max before and after. A max that somebody chose here is not overruled.
+/// Returns the group's `max` before and after, if it changes. Fails rather than override a value
+/// that an administrator chose.
 fn new_max(
     source: Source,
     group: &str,
@@ -116,15 +120,15 @@ fn new_max(
     }
     if here.max_set || ours != Slots::default().max {
         return Err(format!(
-            "max is {theirs} in {}, and was set to {ours} here: make them equal (`rebootctl set-max \
-             {theirs} --group {group}`)",
+            "max is {theirs} in {}, but was set to {ours} in lockkeeper: make them equal (`rebootctl set-max \
+                {theirs} --group {group}`)",
             source.word()
         ));
     }
     Ok(Some((ours, theirs)))
 }
 
-/// Whether so many more holders fit in.
+/// Checks that the group is not halted, and has room for `additional` more holders.
 fn admits(group: &str, max: u32, more: usize, slots: &Slots) -> Result<(), String> {
     if let Some(halt) = &slots.halt {
         return Err(format!(
@@ -134,13 +138,13 @@ fn admits(group: &str, max: u32, more: usize, slots: &Slots) -> Result<(), Strin
     }
     let all = slots.holders.len() + more;
     if all > max as usize {
-        return Err(format!("{all} would hold a slot together with those here, and max is {max}"));
+        return Err(format!("{all} nodes would hold a slot, including lockkeeper's current holders, but max is {max}"));
     }
     Ok(())
 }
 
 impl Plan {
-    /// Whether something of it is not done, or not to be done.
+    /// Returns whether any group was refused or only partly migrated.
     #[must_use]
     pub fn refuses(&self) -> bool {
         self.groups.values().any(|step| !matches!(step, Move::Go(_)))
@@ -148,7 +152,7 @@ impl Plan {
 }
 
 impl Changes {
-    /// Whether all is as it should be.
+    /// Returns whether the group needs no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.max.is_none() && self.take.is_empty()
@@ -158,7 +162,7 @@ impl Changes {
 impl Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.groups.is_empty() {
-            return writeln!(f, "nothing to migrate: no semaphore of {}'s", self.source.word());
+            return writeln!(f, "nothing to migrate: no {} semaphore was found", self.source.word());
         }
         for (group, step) in &self.groups {
             match step {

@@ -1,54 +1,55 @@
-//! A mistake in a template, with its line.
+//! The errors from parsing or rendering a confd template.
 
-/// What is wrong with a template, or with what it was given.
+/// An error in a template or in its input data, with the template line where it occurred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {mistake}")]
 pub struct TemplateError {
-    /// Counted from 1.
+    /// Line number in the template, starting at 1.
     pub line: usize,
     pub(super) mistake: Mistake,
 }
 
-/// A mistake in a template. Values are described by their kind: `a list`.
+/// The kinds of template errors. Messages name a value's type, such as `a list`, rather than the
+/// value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Mistake {
-    #[error("a comment has no end")]
+    #[error("unclosed comment")]
     OpenComment,
     #[error("a comment does not end with */}}}}")]
     TextAfterComment,
     #[error("{{{{ without }}}}")]
     OpenAction,
-    #[error("a text has no end")]
+    #[error("unterminated string")]
     OpenText,
-    #[error("{0:?} is not known here")]
+    #[error("unexpected character {0:?}")]
     UnknownCharacter(char),
-    #[error("\\{0} is not known here")]
+    #[error("unsupported escape sequence \\{0}")]
     UnknownEscape(char),
-    #[error("{0} is no whole number")]
+    #[error("{0} is not an integer")]
     InvalidNumber(String),
     #[error("nothing between {{{{ and }}}}")]
     EmptyAction,
     #[error("{0} without if, with or range")]
     OutsideBlock(&'static str),
-    #[error("there is no end to this")]
+    #[error("this block has no {{{{end}}}}")]
     OpenBlock,
-    #[error("two times else")]
+    #[error("more than one else in a block")]
     SecondElse,
-    #[error("only \"else\" and \"else if\" are known here")]
+    #[error("only \"else\" and \"else if\" are supported")]
     InvalidElse,
-    #[error("these variables are not known here")]
+    #[error("unsupported variable declaration for this block")]
     InvalidBlockVariables,
-    #[error("two variables are for range only")]
+    #[error("only range can declare two variables")]
     TwoVariables,
     #[error("\")\" without \"(\"")]
     UnopenedParenthesis,
     #[error("\"(\" without \")\"")]
     UnclosedParenthesis,
-    #[error("{0:?} is not known in this place")]
+    #[error("unexpected {0:?}")]
     MisplacedSign(&'static str),
-    #[error(".{0} is not known in this place")]
+    #[error("unexpected field .{0}")]
     MisplacedField(String),
-    #[error("{0:?} is not known here")]
+    #[error("unsupported function or keyword {0:?}")]
     UnknownFunction(String),
     #[error("a value is missing")]
     MissingValue,
@@ -56,38 +57,38 @@ pub(super) enum Mistake {
     UnknownVariable(String),
     #[error("{kind} has no field .{field}")]
     UnknownField { kind: &'static str, field: String },
-    #[error("range needs a list, and this is {0}")]
+    #[error("range needs a list, but got {0}")]
     RangeNeedsList(&'static str),
-    #[error("arguments are given to what is no function")]
+    #[error("arguments given to a value that is not a function")]
     NotAFunction,
-    #[error("{function} is given {given} arguments")]
+    #[error("wrong number of arguments for {function}: {given}")]
     ArgumentCount { function: &'static str, given: usize },
     #[error("{function}: {mistake}")]
     InFunction { function: &'static str, mistake: Box<Self> },
     #[error("there is no key {0}")]
     MissingKey(String),
-    #[error("pattern {0:?}: only * and ? are known here")]
+    #[error("pattern {0:?}: only the wildcards * and ? are supported")]
     InvalidPattern(String),
-    #[error("needs a text, and this is {0}")]
+    #[error("needs a string, but got {0}")]
     NeedsText(&'static str),
-    #[error("needs a list, and this is {0}")]
+    #[error("needs a list, but got {0}")]
     NeedsList(&'static str),
-    #[error("how often must be a number")]
+    #[error("the count must be a number")]
     NeedsCount,
     #[error("needs a list and a number")]
     NeedsListAndIndex,
     #[error("{0} has no length")]
     NoLength(&'static str),
-    #[error("{index} of {length} is not there")]
+    #[error("index {index} is out of range for length {length}")]
     OutOfRange { index: i64, length: usize },
-    #[error("{0} and {1} are not compared")]
+    #[error("cannot compare {0} with {1}")]
     NotComparable(&'static str, &'static str),
-    #[error("nothing is given for %{0}")]
+    #[error("missing argument for %{0}")]
     VerbWithoutArgument(char),
-    #[error("%{verb} does not go with {kind}")]
+    #[error("%{verb} cannot format {kind}")]
     VerbMismatch { verb: char, kind: &'static str },
-    #[error("%{0} is not known here")]
+    #[error("unsupported format verb %{0}")]
     UnknownVerb(char),
-    #[error("more is given than the format names")]
+    #[error("more arguments than the format uses")]
     ExtraArguments,
 }

@@ -1,10 +1,11 @@
-//! The functions that a template may call: confd's plain ones, and Go's own.
+//! The functions that a template may call: confd's key and string functions, and Go's built-in
+//! ones.
 
 use super::{Keys, error::Mistake, keys::Names, printf::printf, value::Value};
 
-/// Each with the fewest and the most arguments it takes.
+/// The name of each template function, with its minimum and maximum number of arguments.
 const FUNCTIONS: &[(&str, usize, usize)] = &[
-    // keys
+    // confd's key functions
     ("exists", 1, 1),
     ("get", 1, 1),
     ("getv", 1, 2),
@@ -12,7 +13,7 @@ const FUNCTIONS: &[(&str, usize, usize)] = &[
     ("getvs", 1, 1),
     ("ls", 1, 1),
     ("lsdir", 1, 1),
-    // texts
+    // confd's string functions
     ("base", 1, 1),
     ("dir", 1, 1),
     ("split", 2, 2),
@@ -22,7 +23,7 @@ const FUNCTIONS: &[(&str, usize, usize)] = &[
     ("contains", 2, 2),
     ("replace", 4, 4),
     ("trimSuffix", 2, 2),
-    // Go's own
+    // Go's built-in functions
     ("eq", 2, usize::MAX),
     ("ne", 2, 2),
     ("lt", 2, 2),
@@ -42,7 +43,7 @@ pub(super) fn is_function(name: &str) -> bool {
     FUNCTIONS.iter().any(|(known, ..)| *known == name)
 }
 
-/// Calls a function. Errors name it.
+/// Calls the template function `name`. Errors include the function's name.
 pub(super) fn call(name: &str, arguments: &[Value], keys: &Keys) -> Result<Value, Mistake> {
     let Some(&(function, fewest, most)) = FUNCTIONS.iter().find(|(known, ..)| *known == name)
     else {
@@ -59,7 +60,7 @@ pub(super) fn call(name: &str, arguments: &[Value], keys: &Keys) -> Result<Value
 
 type Outcome = Result<Value, Mistake>;
 
-/// `None`: it is none of these.
+/// Calls one of confd's key functions. Returns `None` if `name` is not one of them.
 fn of_keys(name: &str, arguments: &[Value], keys: &Keys) -> Option<Outcome> {
     let known = ["exists", "get", "getv", "gets", "getvs", "ls", "lsdir"];
     known.contains(&name).then(|| {
@@ -115,7 +116,7 @@ fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
         ("replace", [value, from, to, Value::Int(times)]) => {
             outcome(both(from, to).and_then(|(from, to)| {
                 let value = text(value)?;
-                // Less than none: all of them.
+                // A negative count replaces all occurrences.
                 Ok(usize::try_from(*times).map_or_else(
                     |_| value.replace(from, to),
                     |times| value.replacen(from, to, times),
@@ -211,7 +212,7 @@ fn split(value: &str, by: &str) -> Value {
     Value::texts(value.split(by).map(str::to_owned))
 }
 
-/// A blank goes between two that are no texts.
+/// Implements Go's `print`, which puts a space between two operands if neither is a string.
 fn print(values: &[Value]) -> String {
     let is_text = |value: &Value| matches!(value, Value::Text(_));
     let mut shown = String::new();

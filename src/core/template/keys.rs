@@ -1,28 +1,29 @@
-//! The keys a template is given, and the ways confd has of asking for them.
+//! The etcd keys that a template is rendered with, and the lookups behind confd's key functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::Mistake;
 
-/// Which names [`Keys::list`] returns.
+/// Selects the names that [`TemplateKeys::list_children`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Names {
-    /// Keys and directories.
+    /// Both keys and directories.
     All,
-    /// Only names with keys below them.
+    /// Only directories, which are names with keys under them.
     Directories,
 }
 
-/// Keys with their values. Each key is a path, `/service/web-1`.
+/// The etcd keys and values that a template can read. Each key is a path, such as `/service/web-1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys(BTreeMap<String, String>);
 
-/// Letters that a value of lockkeeper's own keys may have beside letters and digits. None of them ends a
-/// word, a line or a block in the configuration of a load balancer.
+/// The characters, apart from ASCII letters and digits, that the values of lockkeeper's own keys
+/// may contain. None of them ends a word, line or block in a load balancer's configuration.
 const PLAIN: &str = "._:/@+,=[]-";
 
 impl Keys {
-    /// Those of `found` that are `wanted` (a key names itself and all below it), without the prefix.
+    /// Selects the keys in `found` that are at or under one of the `wanted` paths, and strips
+    /// `prefix` from them.
     #[must_use]
     pub fn below(prefix: &str, wanted: &[String], found: &BTreeMap<String, String>) -> Self {
         let tops: Vec<String> = wanted.iter().map(|key| absolute(prefix, key)).collect();
@@ -33,8 +34,9 @@ impl Keys {
         Self(wanted.map(|(key, value)| (relative(key), value.clone())).collect())
     }
 
-    /// These, without those that are no plain words, and which those are. Whoever may write a key could
-    /// write anything into a configuration with them.
+    /// Removes the keys whose name or value contains special characters, and returns their names
+    /// separately. Otherwise anyone who can write a key could inject text into a generated
+    /// configuration.
     #[must_use]
     pub fn plain(self) -> (Self, Vec<String>) {
         let plain = |text: &str| {
@@ -45,7 +47,7 @@ impl Keys {
         (Self(good), odd.into_keys().collect())
     }
 
-    /// Every key with its value.
+    /// Iterates over all keys and their values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
@@ -54,7 +56,7 @@ impl Keys {
         self.0.get(key).map(String::as_str)
     }
 
-    /// Those that match a pattern, by key.
+    /// Returns the keys that match a glob pattern, with their values, sorted by key.
     pub(super) fn all(&self, pattern: &str) -> Result<Vec<(String, String)>, Mistake> {
         if pattern.contains(['[', '\\']) {
             return Err(Mistake::InvalidPattern(pattern.to_owned()));
@@ -65,7 +67,7 @@ impl Keys {
         Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
-    /// The names directly below a path.
+    /// Returns the names directly under `path`, sorted and without duplicates.
     pub(super) fn list(&self, path: &str, names: Names) -> Vec<String> {
         let path = path.trim_end_matches('/');
         let below = self.0.keys().filter_map(|key| {
@@ -88,7 +90,8 @@ impl FromIterator<(String, String)> for Keys {
     }
 }
 
-/// The key below the prefix, as it is in the store: `/a/b`, nothing at its end. The root is empty.
+/// Joins `prefix` and `key` into the path used in the store: `/a/b`, without a trailing slash. The
+/// root is the empty string.
 #[must_use]
 pub fn absolute(prefix: &str, key: &str) -> String {
     let parts = prefix.split('/').chain(key.split('/')).filter(|part| !part.is_empty());
@@ -99,7 +102,8 @@ fn is_at_or_below(top: &str, key: &str) -> bool {
     key.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// `*` is anything within one part of a path, `?` one letter of it.
+/// Matches `text` against a glob pattern. `*` matches any characters within one path component, and
+/// `?` matches one.
 fn matches(pattern: &[char], text: &[char]) -> bool {
     match pattern.split_first() {
         None => text.is_empty(),
@@ -135,7 +139,7 @@ mod tests {
         let keys = Keys::below("/l/v1/", &wanted, &found);
         assert_eq!(keys.0.keys().collect::<Vec<_>>(), ["/name", "/service/a"]);
         let all = Keys::below("", &["/".to_owned()], &found);
-        assert_eq!(all.0.len(), 5, "without prefix and keys, everything");
+        assert_eq!(all.0.len(), 5, "an empty prefix with the key / selects everything");
     }
 
     #[test]

@@ -1,38 +1,41 @@
-//! A template's text into tokens.
+//! The template lexer: splits a template into literal text and actions, and each action into
+//! tokens.
 
 use super::error::{Mistake, TemplateError};
 
-/// A piece of a template.
+/// A top-level segment of a template: literal text or an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece {
-    /// Copied as it is.
+    /// Literal text, which is copied to the output unchanged.
     Text(String),
-    /// What is between `{{` and `}}`, on this line.
+    /// The line number and the tokens of a `{{ … }}` action.
     Action(usize, Vec<Token>),
 }
 
-/// A piece of an action.
+/// A token inside a `{{ … }}` action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
-    /// A function, or a word of the language.
+    /// A function name or a keyword.
     Word(String),
-    /// `.`
+    /// The current value, `.`.
     Dot,
-    /// `.Name`; more of it when it follows on something without a blank.
+    /// A field access, `.Name`. It is chained to the previous operand if it follows that without a
+    /// space.
     Field { name: String, follows: bool },
-    /// `$name`; `$` alone has none.
+    /// A variable, `$name`. The name is empty for a lone `$`.
     Variable(String),
-    /// `"…"` or `` `…` ``
+    /// A string literal, `"…"` or `` `…` ``.
     Text(String),
-    /// A number.
+    /// An integer literal.
     Int(i64),
-    /// `|`, `(`, `)`, `,`, `:=`, `=`
+    /// One of `|`, `(`, `)`, `,`, `:=` and `=`.
     Sign(&'static str),
 }
 
 const SIGNS: [&str; 6] = [":=", "=", "|", "(", ")", ","];
 
-/// Cuts a template into pieces. Comments are gone after that, and so are the blanks at trimmed ends.
+/// Splits a template into segments. Drops comments, and the whitespace next to the trim markers
+/// `{{-` and `-}}`.
 pub(super) fn lex(text: &str) -> Result<Vec<Piece>, TemplateError> {
     let mut pieces = Vec::new();
     let (mut rest, mut line, mut trim) = (text, 1, false);
@@ -76,7 +79,7 @@ fn newlines(text: &str) -> usize {
     text.matches('\n').count()
 }
 
-/// What follows `{{`, without `- `, and whether that was there.
+/// Strips the trim marker `- ` from the text after `{{`, and returns whether it was present.
 fn opening(after: &str) -> (&str, bool) {
     let blank = |rest: &&str| rest.starts_with(char::is_whitespace);
     match after.strip_prefix('-').filter(blank) {
@@ -85,7 +88,7 @@ fn opening(after: &str) -> (&str, bool) {
     }
 }
 
-/// Where `}}` is, outside of texts.
+/// Returns the offset of the first `}}` that is outside string literals.
 fn action_length(text: &str) -> Option<usize> {
     let mut at = 0;
     while at < text.len() {
@@ -156,7 +159,8 @@ fn number(text: &str) -> Result<(i64, usize), Mistake> {
     Ok((value, number.len()))
 }
 
-/// The text that begins here, and how long it is with its quotes.
+/// Parses the string literal at the start of `text`. Returns its value, and its length including
+/// the quotes.
 fn literal(text: &str) -> Result<(String, usize), Mistake> {
     if let Some(raw) = text.strip_prefix('`') {
         let (inner, _) = raw.split_once('`').ok_or(Mistake::OpenText)?;

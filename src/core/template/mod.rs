@@ -1,12 +1,13 @@
-//! Templates as confd has them: a part of Go's text/template, with confd's functions on keys.
+//! A confd-compatible template engine for `rebootctl balancer`: a subset of Go's text/template,
+//! with confd's functions for reading keys.
 //!
 //! ```text
 //! text ─► lexer: tokens ─► parser: nodes ─► render(dot, keys): text
 //! ```
 //!
-//! What is not in the part is an error, never passed over: `docs/load-balancers.md` lists what is.
-//! Values that are missing are errors too, where Go prints `<no value>`: half a configuration is worse
-//! than the last one.
+//! Anything outside the subset is an error, and is never ignored; `docs/load-balancers.md` lists
+//! what is supported. A missing value is an error too, where Go prints `<no value>`, because an
+//! incomplete configuration is worse than keeping the previous one.
 
 mod error;
 mod functions;
@@ -20,23 +21,23 @@ mod value;
 use self::parser::Node;
 pub use self::{error::TemplateError, keys::Keys, value::Value};
 
-/// A template, understood.
+/// A parsed template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template(Vec<Node>);
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
-    /// The first thing in it that is wrong, or not known here.
+    /// Returns the first syntax error or unsupported construct.
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
         parser::parse(lexer::lex(text)?).map(Self)
     }
 
-    /// The text that it makes of `dot` and the keys.
+    /// Renders the template with `dot` as the value of `.`, and with `keys` for confd's functions.
     ///
     /// # Errors
-    /// When a key, a field or a function's argument is not there, or is of the wrong kind.
+    /// Fails if a key, a field or a function's argument is missing or has the wrong type.
     pub fn render(&self, dot: &Value, keys: &Keys) -> Result<String, TemplateError> {
         render::render(&self.0, dot, keys)
     }

@@ -1,4 +1,4 @@
-//! Tokens into what is to be done.
+//! The template parser: builds a syntax tree from the lexer's segments.
 
 use std::iter::Peekable;
 
@@ -8,25 +8,25 @@ use super::{
     lexer::{Piece, Token},
 };
 
-/// Something to do, with the line it is on.
+/// A node of a template's syntax tree. Actions carry their line number, for error messages.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Node {
-    /// Copied.
+    /// Literal text, which is copied to the output unchanged.
     Text(String),
-    /// `{{ … }}`
+    /// An action `{{ … }}` that prints the value of a pipeline.
     Print(usize, Pipeline),
-    /// `{{ $name := … }}` makes a variable, `=` gives one another value.
+    /// `{{ $name := … }}` declares a variable; with `=`, it assigns to an existing one.
     Set { line: usize, name: String, new: bool, value: Pipeline },
-    /// `{{ if … }}`, `{{ with … }}`, `{{ range … }}` to `{{ end }}`
+    /// An `{{ if … }}`, `{{ with … }}` or `{{ range … }}` block, up to its `{{ end }}`.
     Block(Block),
 }
 
-/// A part of a template that is used once, several times or not at all.
+/// An `if`, `with` or `range` block, whose body is rendered once, several times or not at all.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Block {
     pub(super) line: usize,
     pub(super) kind: Kind,
-    /// Variables that are made for it; `range` may have two.
+    /// The variables that the block declares; `range` may declare two.
     pub(super) names: Vec<String>,
     pub(super) over: Pipeline,
     pub(super) body: Vec<Node>,
@@ -40,13 +40,13 @@ pub(super) enum Kind {
     Range,
 }
 
-/// Commands; each is given what the one before it answers.
+/// Commands separated by `|`. Each receives the result of the previous one as its last argument.
 pub(super) type Pipeline = Vec<Command>;
 
-/// A function with its arguments, or one value.
+/// One command of a pipeline: a function with its arguments, or a single value.
 pub(super) type Command = Vec<Operand>;
 
-/// A value, and the fields of fields that are meant of it.
+/// A term of a command, with the chain of fields to select from it, as in `$pair.Key`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Operand {
     pub(super) what: What,
@@ -66,13 +66,13 @@ pub(super) enum What {
 
 type Pieces = Peekable<std::vec::IntoIter<Piece>>;
 
-/// What ended a list of nodes.
+/// The construct that ended a list of template nodes.
 enum Close {
-    /// The template's end.
+    /// The end of the template.
     Template,
-    /// `{{end}}`
+    /// An `{{end}}` action.
     End,
-    /// What follows on `else`, which may be an `if`.
+    /// An `{{else}}` action, with its line and the tokens after `else`, which may start with `if`.
     Else(usize, Vec<Token>),
 }
 
@@ -89,7 +89,8 @@ fn wrong(line: usize, mistake: Mistake) -> TemplateError {
     TemplateError { line, mistake }
 }
 
-/// The nodes up to an end, which end, and on which line.
+/// Parses nodes up to `{{end}}`, `{{else}}` or the end of the template. Returns them, the
+/// terminator and its line.
 fn nodes(pieces: &mut Pieces) -> Result<(Vec<Node>, Close, usize), TemplateError> {
     let mut found = Vec::new();
     while let Some(piece) = pieces.next() {
@@ -137,7 +138,7 @@ fn block(
             (_, Close::Else(..), _) => return Err(wrong(at, Mistake::SecondElse)),
             (_, Close::Template, _) => return Err(wrong(line, Mistake::OpenBlock)),
         },
-        // Both have one end.
+        // An `if` and its `else if` share one `{{end}}`.
         Close::Else(at, mut tokens) => match (tokens.first(), kind) {
             (Some(Token::Word(word)), Kind::If) if word == "if" => {
                 vec![block(pieces, at, Kind::If, tokens.split_off(1))?]
@@ -158,7 +159,8 @@ fn simple(line: usize, tokens: Vec<Token>) -> Result<Node, TemplateError> {
     }
 }
 
-/// The variables before `:=` or `=`, whether they are new ones, and the rest.
+/// Splits off the variables before `:=` or `=`. Returns their names, whether they are newly
+/// declared, and the remaining tokens.
 fn assignment(mut tokens: Vec<Token>) -> (Vec<String>, bool, Vec<Token>) {
     let count = match tokens.as_slice() {
         [Token::Variable(_), Token::Sign(":=" | "="), ..] => 1,
@@ -182,7 +184,7 @@ fn pipeline(line: usize, tokens: Vec<Token>) -> Result<Pipeline, TemplateError> 
     if closed { Err(wrong(line, Mistake::UnopenedParenthesis)) } else { Ok(found) }
 }
 
-/// The commands up to the end, or to a `)`; whether it was that.
+/// Parses commands up to the end of the action or a `)`. Also returns whether a `)` ended them.
 fn commands(
     tokens: &mut Peekable<impl Iterator<Item = Token>>,
 ) -> Result<(Pipeline, bool), Mistake> {

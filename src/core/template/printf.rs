@@ -1,4 +1,4 @@
-//! Go's `printf`, as far as a template needs it: `%s %v %d %q %t %%`, with a width.
+//! The subset of Go's `printf` that templates need: `%s %v %d %q %t %%`, with an optional width.
 
 use super::{error::Mistake, value::Value};
 

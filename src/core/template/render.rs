@@ -1,4 +1,4 @@
-//! What is to be done, done.
+//! Evaluates a template's syntax tree and produces the output text.
 
 use super::{
     Keys,
@@ -17,13 +17,13 @@ pub(super) fn render(nodes: &[Node], dot: &Value, keys: &Keys) -> Result<String,
 
 struct Work<'a> {
     keys: &'a Keys,
-    /// The innermost last; `$` is the first.
+    /// The variables in scope, innermost last. The first is `$`.
     variables: Vec<(String, Value)>,
     text: String,
 }
 
 impl Work<'_> {
-    /// What is made within ends with it.
+    /// Renders `nodes` in a new scope: variables declared in them are dropped afterwards.
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), TemplateError> {
         let outer = self.variables.len();
         for node in nodes {

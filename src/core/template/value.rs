@@ -1,35 +1,31 @@
-//! What a template works with.
+//! The dynamically typed values that template expressions evaluate to.
 
 use std::{collections::BTreeMap, fmt};
 
 use super::error::Mistake;
 
-/// A value.
+/// The value of a template expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// None: the dot of a template that is given keys only.
+    /// No value. This is `.` in a template that is rendered with keys only.
     Nothing,
-    /// `true`, `false`.
     Bool(bool),
-    /// A number.
     Int(i64),
-    /// A text.
     Text(String),
-    /// Some, in order.
     List(Vec<Self>),
-    /// A key with its value: `.Key`, `.Value`.
+    /// An etcd key and its value, which templates access as `.Key` and `.Value`.
     Pair(String, String),
-    /// Named ones: `.src`.
+    /// Strings that templates access by field name, such as `.src`.
     Map(BTreeMap<String, String>),
 }
 
 impl Value {
-    /// A list of texts.
+    /// Builds a list of strings.
     pub(super) fn texts(texts: impl IntoIterator<Item = String>) -> Self {
         Self::List(texts.into_iter().map(Self::Text).collect())
     }
 
-    /// Whether it counts as true: what is empty does not.
+    /// Returns whether the value counts as true in a condition. Zero and empty values are false.
     pub(super) fn is_true(&self) -> bool {
         match self {
             Self::Nothing => false,
@@ -42,7 +38,7 @@ impl Value {
         }
     }
 
-    /// Its field.
+    /// Returns the field `name` of a key-value pair or a map.
     pub(super) fn field(&self, name: &str) -> Result<Self, Mistake> {
         let found = match (self, name) {
             (Self::Pair(key, _), "Key") => Some(key),
@@ -56,21 +52,21 @@ impl Value {
             .ok_or_else(|| Mistake::UnknownField { kind: self.kind(), field: name.to_owned() })
     }
 
-    /// What it is, for people.
+    /// Returns the value's type in words, such as "a list", for error messages.
     pub(super) const fn kind(&self) -> &'static str {
         match self {
             Self::Nothing => "nothing",
-            Self::Bool(_) => "a truth value",
+            Self::Bool(_) => "a boolean",
             Self::Int(_) => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
-            Self::Pair(..) => "a key with its value",
+            Self::Pair(..) => "a key-value pair",
             Self::Map(_) => "a map",
         }
     }
 }
 
-/// As Go prints it.
+/// Formats the value as Go's templates print it.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,5 @@
-//! Regular expressions as names with `*`.
+//! Converts the regular expressions in the package lists of unattended-upgrades into lockkeeper's
+//! glob patterns, which support only `*`.
 
 use regex_syntax::{
     ParserBuilder,
@@ -7,20 +8,21 @@ use regex_syntax::{
 
 use crate::glob::matches;
 
-/// More names than this are no longer what somebody would write.
+/// Maximum number of globs for one regular expression; nobody would write a longer list by hand.
 const MOST: usize = 32;
 
-/// What an expression means, by names with `*`.
+/// The glob patterns that a regular expression was converted into.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Globs {
-    /// The same; none when it is the name of no package.
+    /// The globs match exactly the same package names. Empty if the expression matches no valid
+    /// package name.
     Same(Vec<String>),
-    /// More than that, and nothing less.
+    /// The globs match every name that the expression matches, and possibly more.
     More(Vec<String>),
 }
 
-/// What `expression` means where names are matched from their beginning, as Python's `re.match` does
-/// it; `None` where it is not understood.
+/// Converts `expression` into globs. The expression is anchored at the start of a name, as in
+/// Python's `re.match`. Returns `None` if it cannot be converted.
 pub(super) fn globs(expression: &str) -> Option<Globs> {
     let parser = ParserBuilder::new().unicode(false).utf8(false).build().parse(expression);
     let hir = without_tail(parser.ok()?);
@@ -28,12 +30,12 @@ pub(super) fn globs(expression: &str) -> Option<Globs> {
         expand(&hir, true).map(|words| finish(&words)).filter(|globs| globs.len() <= MOST);
     exactly.map(Globs::Same).or_else(|| {
         let more = finish(&expand(&hir, false)?);
-        // Everything is not what was meant.
+        // A lone `*` matches every package, so it is no useful approximation.
         (more != ["*"]).then_some(Globs::More(more))
     })
 }
 
-/// A part of a name.
+/// One element of a glob: a literal character, a wildcard or an anchor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Letter(u8),
@@ -44,12 +46,13 @@ enum Part {
 
 type Words = Vec<Vec<Part>>;
 
-/// What names of packages are made of (Debian Policy 5.6.7).
+/// Returns whether `byte` may appear in a package name (Debian Policy 5.6.7).
 fn is_letter(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"+-.".contains(&byte)
 }
 
-/// Where anything may follow, what is repeated at the end need not be.
+/// Reduces trailing repetitions to their minimum count. The match is not anchored at the end, so
+/// this does not change its meaning.
 fn without_tail(hir: Hir) -> Hir {
     let HirKind::Concat(parts) = hir.kind() else { return shortest(hir) };
     let mut parts = parts.clone();
@@ -72,7 +75,8 @@ fn shortest(hir: Hir) -> Hir {
     }
 }
 
-/// All it can be. `None`: too much, or not to be said (`exactly`).
+/// Expands an expression into all of its alternatives. Returns `None` if there are too many, or if
+/// `exactly` is set and globs cannot express it exactly.
 fn expand(hir: &Hir, exactly: bool) -> Option<Words> {
     let any = || (!exactly).then(|| vec![vec![Part::Any]]);
     let words = match hir.kind() {
@@ -103,7 +107,8 @@ fn expand(hir: &Hir, exactly: bool) -> Option<Words> {
     (words.len() <= MOST).then_some(words)
 }
 
-/// A letter that no package has makes it the name of none.
+/// Expands a literal. It has no alternatives if it contains a character that package names cannot
+/// have.
 fn literally(bytes: &[u8]) -> Words {
     let good = bytes.iter().all(|byte| is_letter(*byte));
     let word = || bytes.iter().map(|byte| Part::Letter(*byte)).collect();
@@ -155,7 +160,7 @@ fn joined(heads: &Words, tails: &Words) -> Option<Words> {
     small.then(|| heads.iter().flat_map(join).collect())
 }
 
-/// The names, without those that others mean, too.
+/// Converts alternatives into sorted globs, and drops those that another glob already covers.
 fn finish(words: &Words) -> Vec<String> {
     let mut globs: Vec<String> = words.iter().filter_map(|word| glob(word)).collect();
     globs.sort();
@@ -164,7 +169,8 @@ fn finish(words: &Words) -> Vec<String> {
     globs.iter().filter(|glob| !meant(glob)).cloned().collect()
 }
 
-/// `None` where a beginning comes after a letter, or a letter after the end, or there is none.
+/// Formats one alternative as a glob. Returns `None` if it can match no package name: it has a
+/// literal before `^` or after `$`, or it is empty.
 fn glob(word: &[Part]) -> Option<String> {
     let start = word.iter().rposition(|part| *part == Part::Start).map_or(0, |at| at + 1);
     let end = word.iter().position(|part| *part == Part::End);
@@ -250,7 +256,7 @@ mod tests {
         })
     }
 
-    /// Every name of one to four of these letters.
+    /// Returns every name of one to four characters from `a`, `b` and `c`.
     fn names() -> Vec<String> {
         let mut names = vec![String::new()];
         for start in 0.. {
@@ -268,11 +274,11 @@ mod tests {
             let regex = regex::bytes::Regex::new(&format!("(?-u)^(?:{expression})")).unwrap();
             let Some(globs) = globs(&expression) else { return Ok(()) };
             for name in names() {
-                let asked = regex.is_match(name.as_bytes());
-                let said = |globs: &[String]| globs.iter().any(|glob| matches(glob, &name));
+                let regex_matches = regex.is_match(name.as_bytes());
+                let globs_match = |globs: &[String]| globs.iter().any(|glob| matches(glob, &name));
                 match &globs {
-                    Globs::Same(globs) => prop_assert_eq!(said(globs), asked, "{} {:?}", name, globs),
-                    Globs::More(globs) => prop_assert!(said(globs) || !asked, "{} {:?}", name, globs),
+                    Globs::Same(globs) => prop_assert_eq!(globs_match(globs), regex_matches, "{} {:?}", name, globs),
+                    Globs::More(globs) => prop_assert!(globs_match(globs) || !regex_matches, "{} {:?}", name, globs),
                 }
             }
         }

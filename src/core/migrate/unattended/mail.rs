@@ -1,4 +1,5 @@
-//! `Mail`, `MailReport` and `Sender`.
+//! Translates the mail options of unattended-upgrades (`Mail`, `MailReport` and `Sender`) into
+//! `[notify]` settings.
 
 use super::{
     options::Options,
@@ -11,7 +12,7 @@ const REPORT: &str = "Unattended-Upgrade::MailReport";
 const ONLY_ON_ERROR: &str = "Unattended-Upgrade::MailOnlyOnError";
 const SENDER: &str = "Unattended-Upgrade::Sender";
 
-/// Without `Mail`, the other options have no effect.
+/// Translates the mail options. Without `Mail`, the other mail options have no effect.
 pub(super) fn translate(options: &Options, found: &mut Translation) {
     let Some(mail) = options.one(MAIL) else { return };
     let left = |option: &str, value: &str, key: &str| {

@@ -1,8 +1,10 @@
-//! unattended-upgrades' configuration in lockkeeper's words.
+//! Translates the configuration of unattended-upgrades into lockkeeper settings, for `rebootctl
+//! migrate unattended-upgrades`.
 //!
-//! Its options are apt's; what they mean is in its README, in 50unattended-upgrades, and where those
-//! are silent in the program. What would let lockkeeper do more than unattended-upgrades did, and
-//! cannot be said here, is left to the administrator before anything is written.
+//! The meaning of its apt options is taken from its README, from 50unattended-upgrades, and
+//! otherwise from its source code. If an option cannot be translated, and lockkeeper would do more
+//! without it than unattended-upgrades did, nothing is written until the administrator has
+//! configured a replacement.
 
 pub use self::{
     options::Options,
@@ -26,27 +28,28 @@ const NOT_METERED: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connectio
 const OLD_KERNELS: &str = "Unattended-Upgrade::Remove-Unused-Kernel-Packages";
 const AT_SHUTDOWN: &str = "Unattended-Upgrade::InstallOnShutdown";
 
-/// What of unattended-upgrades is on a machine and can start.
+/// Which parts of unattended-upgrades are installed and enabled on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Installed {
-    /// The program.
+    /// Whether the `unattended-upgrade` program is installed.
     pub program: bool,
-    /// apt's timer that starts it, and what that starts.
+    /// Whether `apt-daily-upgrade.timer` and the service that it starts are enabled.
     pub timer: bool,
-    /// Its service, which works at shutdown.
+    /// Whether `unattended-upgrades.service`, which can install updates at shutdown, is enabled.
     pub service: bool,
 }
 
 impl Options {
-    /// There is a configuration of it, apart from what a switch-over writes.
+    /// Returns whether any option of unattended-upgrades is set, apart from the one that
+    /// `--switch-over` writes.
     #[must_use]
     pub fn is_known(&self) -> bool {
         let is_switch = |name: &str| name.eq_ignore_ascii_case(AT_SHUTDOWN);
         self.below("Unattended-Upgrade::").any(|(name, _)| !is_switch(name))
     }
 
-    /// What unattended-upgrades does, where so much of it is installed. As apt.systemd.daily sees it:
-    /// any interval but 0 is one.
+    /// Returns whether unattended-upgrades installs updates and reboots, given these options and
+    /// its `installed` parts. As in apt.systemd.daily, any interval other than 0 enables it.
     #[must_use]
     pub fn does(&self, installed: Installed) -> Unattended {
         let stopped = self.one("APT::Periodic::Enable").and_then(|n| n.trim().parse::<i64>().ok());
@@ -63,7 +66,8 @@ impl Options {
     }
 }
 
-/// Translates. Nothing is added that was not asked for.
+/// Translates the options of unattended-upgrades into lockkeeper settings, without enabling
+/// anything that they did not.
 #[must_use]
 pub fn translate(options: &Options) -> Translation {
     let mut found = Translation::default();
@@ -83,8 +87,7 @@ pub fn translate(options: &Options) -> Translation {
 fn strategy(options: &Options, found: &mut Translation) {
     let key = Some("strategy".to_owned());
     if !options.yes(REBOOT, false) {
-        let why = "lockkeeper reboots where an update needs it, and so installs nothing while strategy \
-                   is \"off\": choose one";
+        let why = "lockkeeper reboots when an update needs it, so it installs nothing while strategy is \"off\": choose a strategy";
         let option = format!("{REBOOT} \"false\"");
         return found.left.push(Left { key, ..Left::new(option, why) });
     }
@@ -94,7 +97,7 @@ fn strategy(options: &Options, found: &mut Translation) {
     found.set("strategy", "\"reboot\"".to_owned(), REBOOT);
 }
 
-/// Both are on where nobody has written so.
+/// Translates the options for AC power and metered connections, which both default to on.
 fn supplies(options: &Options, found: &mut Translation) {
     for (option, key) in [(ON_MAINS, "blockers.battery"), (NOT_METERED, "download.on_metered")] {
         if options.yes(option, true) {
@@ -107,7 +110,7 @@ fn supplies(options: &Options, found: &mut Translation) {
 mod testing {
     use super::*;
 
-    /// What becomes of these options.
+    /// Translates a list of option names and values.
     pub(super) fn of(options: &[(&str, &str)]) -> Translation {
         translate(&with(options))
     }
@@ -179,12 +182,12 @@ mod tests {
         assert_eq!(found.blockers().count(), 1);
         found.spare(|key| (key == "packages.deny").then(|| "a.toml:3:1".to_owned()));
         assert_eq!(found.blockers().count(), 0);
-        let expected = "packages.deny is set already, in a.toml:3:1";
+        let expected = "packages.deny is already set in a.toml:3:1";
         assert!(found.left.iter().any(|left| left.why == expected), "{:?}", found.left);
         found.spare(|key| (key == "packages.origins").then(|| "b.toml:1:1".to_owned()));
         assert_eq!(found.settings, []);
         let last = found.left.last().unwrap();
-        assert_eq!(last.why, "packages.origins is set already, in b.toml:1:1");
+        assert_eq!(last.why, "packages.origins is already set in b.toml:1:1");
     }
 
     #[test]

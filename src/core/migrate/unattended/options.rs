@@ -1,21 +1,23 @@
-//! apt's options (apt.conf(5)).
+//! Parses and queries apt's configuration options (apt.conf(5)), which include those of
+//! unattended-upgrades.
 
 use std::str;
 
-/// Name and value of each option, in apt's order. A list's elements have names that end in `::`, or
-/// names of their own below the list's. Names are compared without regard to case.
+/// The name and value of each apt option, in apt's order. The elements of a list are named `LIST::`
+/// or `LIST::NAME`. Names are compared case-insensitively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options(Vec<(String, String)>);
 
 impl Options {
-    /// Reads what `apt-config dump --format '%F=%V%n'` prints: names and values %-encoded.
+    /// Parses the output of `apt-config dump --format '%F=%V%n'`, in which names and values are
+    /// percent-encoded.
     #[must_use]
     pub fn parse(dump: &str) -> Self {
         let both = |line: &str| line.split_once('=').map(|(n, v)| (decoded(n), decoded(v)));
         dump.lines().filter_map(both).collect()
     }
 
-    /// The elements of a list.
+    /// Returns the elements of the list option `name`.
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<&str> {
         let element = |(tag, value)| {
@@ -25,14 +27,15 @@ impl Options {
         self.iter().filter_map(element).collect()
     }
 
-    /// The value of one option, if it has one.
+    /// Returns the last value of the option `name`, or `None` if it is unset or empty.
     #[must_use]
     pub fn one(&self, name: &str) -> Option<&str> {
         let mut values = self.iter().filter(|(tag, _)| tag.eq_ignore_ascii_case(name));
         values.next_back().map(|(_, value)| value).filter(|value| !value.is_empty())
     }
 
-    /// Whether it is on: apt's idea of yes and no, else `default`.
+    /// Returns the option `name` as a boolean by apt's rules, or `default` if it is unset or not a
+    /// boolean.
     #[must_use]
     pub fn yes(&self, name: &str, default: bool) -> bool {
         let value = self.one(name).map(str::to_ascii_lowercase).unwrap_or_default();
@@ -43,7 +46,8 @@ impl Options {
         }
     }
 
-    /// Every option with a value whose name begins so, with the name as it is written.
+    /// Returns the options that have a value and whose name starts with `prefix`. Names keep their
+    /// original case.
     pub fn below(&self, start: &str) -> impl Iterator<Item = (&str, &str)> {
         self.iter().filter(move |(tag, value)| after(tag, start).is_some() && !value.is_empty())
     }
@@ -59,13 +63,13 @@ impl FromIterator<(String, String)> for Options {
     }
 }
 
-/// What is behind `start`.
+/// Strips `prefix` from `text`, ignoring ASCII case.
 fn after<'a>(text: &'a str, start: &str) -> Option<&'a str> {
     let (head, rest) = text.split_at_checked(start.len())?;
     head.eq_ignore_ascii_case(start).then_some(rest)
 }
 
-/// `%20` → a space. What is not UTF-8 is replaced.
+/// Decodes percent escapes such as `%20`. Invalid UTF-8 becomes the replacement character.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,4 +1,5 @@
-//! Archives: `Origins-Pattern` and the older `Allowed-Origins`.
+//! Translates the package archives that unattended-upgrades may use (`Origins-Pattern` and the
+//! older `Allowed-Origins`) into `packages.origins`.
 
 use super::{
     Options,
@@ -18,7 +19,7 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
         match translated {
             Ok(pattern) => patterns.push(pattern),
             Err(why) => {
-                let why = format!("{why}: packages from there are not updated");
+                let why = format!("{why}: packages from this archive are not updated");
                 found.left.push(Left::new(format!("{option} {text:?}"), why));
             }
         }
@@ -26,12 +27,14 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
     if !patterns.is_empty() {
         return found.set("packages.origins", list(&patterns), from);
     }
-    // Without the key lockkeeper takes the distribution's own archives: more than was asked for.
-    let why = "it names no archive that can be named here: set packages.origins";
+    // Without `packages.origins`, lockkeeper would use the distribution's own archives, which is
+    // more than was allowed.
+    let why = "it names no archive that lockkeeper can express: set packages.origins";
     found.left.push(Left::blocks(from.to_owned(), why, "packages.origins"));
 }
 
-/// `origin=Debian,codename=${distro_codename}-updates` → `o=Debian,n=${codename}-updates`
+/// Translates an `Origins-Pattern` entry: `origin=Debian,codename=${distro_codename}-updates` →
+/// `o=Debian,n=${codename}-updates`.
 fn pattern(text: &str) -> Result<String, String> {
     let text = text.replace("\\,", "\0");
     let part = |part: &str| {
@@ -43,14 +46,15 @@ fn pattern(text: &str) -> Result<String, String> {
             "n" | "codename" => "n",
             "c" | "component" => "c",
             "site" => "site",
-            other => return Err(format!("{other:?} is not known here")),
+            other => return Err(format!("the field {other:?} is not supported")),
         };
         Ok(format!("{key}={}", glob(value.trim())?.replace('\0', "\\,")))
     };
     Ok(text.split(',').map(part).collect::<Result<Vec<_>, String>>()?.join(","))
 }
 
-/// `Debian:${distro_codename}-security`, or with a space → `o=Debian,a=${codename}-security`
+/// Translates an `Allowed-Origins` entry, separated by a colon or a space:
+/// `Debian:${distro_codename}-security` → `o=Debian,a=${codename}-security`.
 fn allowed_origin(text: &str) -> Result<String, String> {
     let parts: Vec<&str> = if text.contains(':') {
         text.split(':').collect()
@@ -58,21 +62,22 @@ fn allowed_origin(text: &str) -> Result<String, String> {
         text.split_whitespace().collect()
     };
     let [origin, suite] = parts[..] else {
-        return Err("it is not one origin and one archive".to_owned());
+        return Err("it does not have the form ORIGIN:ARCHIVE".to_owned());
     };
     let value = |text: &str| Ok::<_, String>(glob(text.trim())?.replace(',', "\\,"));
     Ok(format!("o={},a={}", value(origin)?, value(suite)?))
 }
 
-/// fnmatch(3) with the macros of Python's templates → `*` with ours.
+/// Translates an fnmatch(3) pattern with the `${…}` variables of unattended-upgrades into a `*`
+/// glob with lockkeeper's variables.
 fn glob(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains(['?', '[', '=', '\\']) {
-        return Err(format!("{text:?} cannot be written as a pattern here"));
+        return Err(format!("{text:?} cannot be written as a lockkeeper pattern"));
     }
     let text = text.replace("${distro_codename}", "${codename}");
     let rest = text.replace("${codename}", "").replace("${distro_id}", "");
     if rest.contains('$') {
-        return Err(format!("{text:?} has a variable that is not known here"));
+        return Err(format!("{text:?} has a variable that lockkeeper does not support"));
     }
     Ok(text)
 }

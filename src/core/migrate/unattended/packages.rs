@@ -1,4 +1,5 @@
-//! Packages by name: `Package-Blacklist` and `Package-Whitelist`.
+//! Translates `Package-Blacklist` and `Package-Whitelist` of unattended-upgrades into
+//! `packages.deny` and `packages.allow`.
 
 use super::{
     Options,
@@ -15,23 +16,24 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
     allowed(options, found);
 }
 
-/// More may be denied than was, and nothing less.
+/// Translates `Package-Blacklist`. The result may deny more packages than the original, but never
+/// fewer.
 fn denied(options: &Options, found: &mut Translation) {
     let mut names = Vec::new();
     for text in options.list(DENIED) {
         let option = format!("{DENIED} {text:?}");
         match globs(text) {
             Some(Globs::Same(globs)) if globs.is_empty() => {
-                found.left.push(Left::new(option, "no package has such a name"));
+                found.left.push(Left::new(option, "it matches no valid package name"));
             }
             Some(Globs::Same(globs)) => names.extend(globs),
             Some(Globs::More(globs)) => {
-                let why = format!("\"*\" cannot say quite the same: denied is {}", list(&globs));
+                let why = format!("it cannot be expressed exactly with \"*\", so these patterns are denied: {}", list(&globs));
                 found.left.push(Left::new(option, why));
                 names.extend(globs);
             }
             None => {
-                let why = "this expression is not understood: deny what it means in packages.deny";
+                let why = "this expression cannot be translated: list the packages that it matches in packages.deny";
                 found.left.push(Left::blocks(option, why, "packages.deny"));
             }
         }
@@ -41,7 +43,8 @@ fn denied(options: &Options, found: &mut Translation) {
     }
 }
 
-/// Nothing may be allowed that was not. No name at all would allow everything.
+/// Translates `Package-Whitelist`. The result never allows more packages than the original. An
+/// empty `packages.allow` would allow everything, so that case blocks the migration.
 fn allowed(options: &Options, found: &mut Translation) {
     let expressions = options.list(ALLOWED);
     let mut names = Vec::new();
@@ -49,7 +52,7 @@ fn allowed(options: &Options, found: &mut Translation) {
         match globs(text) {
             Some(Globs::Same(globs)) if !globs.is_empty() => names.extend(globs),
             _ => {
-                let why = "\"*\" cannot say the same: what it means is not updated";
+                let why = "it cannot be expressed exactly with \"*\", so the packages that it matches are not updated";
                 found.left.push(Left::new(format!("{ALLOWED} {text:?}"), why));
             }
         }
@@ -59,15 +62,15 @@ fn allowed(options: &Options, found: &mut Translation) {
     }
     if names.is_empty() {
         let why =
-            "nothing of it can be said here, and then everything is updated: set packages.allow";
+            "no entry can be translated, so every package would be updated: set packages.allow";
         return found.left.push(Left::blocks(ALLOWED.to_owned(), why, "packages.allow"));
     }
     found.set("packages.allow", list(&names), ALLOWED);
     if options.yes(STRICT, false) {
         found.set("packages.new_dependencies", "\"refuse\"".to_owned(), STRICT);
     } else {
-        let why = "of what an allowed package needs only new packages come along; what is installed \
-                   is updated only if it is allowed itself";
+        let why = "only new dependencies of an allowed package are installed with it; an installed dependency is updated \
+            only if it is allowed itself";
         found.left.push(Left::new(format!("{STRICT} \"false\""), why));
     }
 }
@@ -86,8 +89,8 @@ mod tests {
         let names = "[\"libxen*\", \"xen*\", \"linux-image-5*10*\"]";
         assert_eq!(found.value("packages.deny"), names);
         let about: Vec<_> = found.left.iter().filter(|l| l.option.contains("Blacklist")).collect();
-        assert!(about[0].why.contains("denied is [\"linux-image-5*10*\"]"), "{about:?}");
-        assert_eq!((about.len(), about[1].why.as_str()), (2, "no package has such a name"));
+        assert!(about[0].why.contains("are denied: [\"linux-image-5*10*\"]"), "{about:?}");
+        assert_eq!((about.len(), about[1].why.as_str()), (2, "it matches no valid package name"));
         assert!(!about.iter().any(|left| left.blocks));
         let found = of(&[(DENY, "(?!linux)"), (DENY, "a$")]);
         assert!(found.left.iter().any(|l| l.blocks && l.key.as_deref() == Some("packages.deny")));
@@ -99,11 +102,11 @@ mod tests {
         assert_eq!(found.value("packages.allow"), "[\"bash\"]");
         assert_eq!(found.value("packages.new_dependencies"), "\"refuse\"");
         let lost = found.left.iter().find(|left| left.option.contains("lib.{2}")).unwrap();
-        assert!(lost.why.contains("is not updated") && !lost.blocks);
+        assert!(lost.why.contains("are not updated") && !lost.blocks);
         let found = of(&[(ALLOW, "lib.{2}")]);
         assert_eq!(found.value("packages.allow"), "");
         assert!(found.left.iter().any(|l| l.blocks && l.key.as_deref() == Some("packages.allow")));
-        // Without a list it means nothing.
+        // `Package-Whitelist-Strict` has no effect without a whitelist.
         assert_eq!(of(&[(STRICT, "true")]).value("packages.new_dependencies"), "");
     }
 }

@@ -1,4 +1,5 @@
-//! What is not carried over, and what there is instead.
+//! Reports the options of unattended-upgrades that are not migrated, each with what lockkeeper does
+//! instead.
 
 use super::{
     Options,
@@ -6,10 +7,10 @@ use super::{
 };
 
 const PREFIX: &str = "Unattended-Upgrade::";
-/// It once had this name, and is still read by it.
+/// An old spelling of the option prefix, which unattended-upgrades still reads.
 const MISSPELT: &str = "Unattended-Upgrades::";
 
-/// Read elsewhere.
+/// The options that the other modules translate.
 const CARRIED: [&str; 16] = [
     "Mail",
     "MailReport",
@@ -30,8 +31,8 @@ const CARRIED: [&str; 16] = [
 ];
 
 const JOURNAL: &str = "not needed: everything is in the journal";
-const REMOVE: &str = "of what nobody needs any more only old kernels are removed: run `apt autoremove` yourself now and then";
-const USERS: &str = "all who are logged in are told, or waited for (blockers.users)";
+const REMOVE: &str = "only old kernels are removed, not other unused packages: run `apt autoremove` yourself from time to time";
+const USERS: &str = "all logged-in users are notified, or waited for (blockers.users)";
 const DEVELOPMENT: &str = "a development release is updated like any other";
 
 const WHY: [(&str, &str); 19] = [
@@ -40,7 +41,7 @@ const WHY: [(&str, &str); 19] = [
     ("Automatic-Reboot-WithSystemUsers", USERS),
     ("Automatic-Reboot-IgnoredUsers", USERS),
     ("MinimalSteps", "not needed: an update is one transaction that a shutdown waits for"),
-    ("InstallOnShutdown", "an update is installed in its turn and its window, not at shutdown"),
+    ("InstallOnShutdown", "updates are installed in a maintenance window and with a lock slot, not at shutdown"),
     ("SyslogEnable", JOURNAL),
     ("SyslogFacility", JOURNAL),
     ("LogDir", JOURNAL),
@@ -51,18 +52,18 @@ const WHY: [(&str, &str); 19] = [
     ("Allow-downgrade", "an older version is never installed"),
     (
         "Allow-APT-Mark-Fallback",
-        "not needed: what apt cannot resolve is kept back, with the reason",
+        "not needed: packages that apt cannot resolve are kept back, with the reason",
     ),
-    ("IgnoreAppsRequireRestart", "what runs on old files is restarted after the update"),
+    ("IgnoreAppsRequireRestart", "services that use replaced files are restarted after the update"),
     ("Keep-Debs-After-Install", "the earlier packages are kept until the update is confirmed"),
     ("DevRelease", DEVELOPMENT),
     ("Postpone-For-Days", "a fleet can follow a canary instead (canary.follow, canary.soak)"),
 ];
 
-/// On, even where nobody has written so.
+/// The options that are on by default, and so are reported even if they are not set.
 const ON: [&str; 1] = ["Remove-New-Unused-Dependencies"];
 
-/// Lists every other option there is.
+/// Adds every option that no other module translates to the list of options that are not migrated.
 pub(super) fn translate(options: &Options, found: &mut Translation) {
     for prefix in [PREFIX, MISSPELT] {
         for (name, value) in options.below(prefix) {
@@ -90,7 +91,7 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
 
 fn why(name: &str) -> &'static str {
     let known = WHY.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    known.map_or("not known here", |(_, why)| *why)
+    known.map_or("unknown option", |(_, why)| *why)
 }
 
 #[cfg(test)]
@@ -114,8 +115,8 @@ mod tests {
         for expected in [
             "unattended-upgrade::minimalsteps \"true\": not needed",
             "Unattended-Upgrades::MinimalSteps \"true\": not needed",
-            "Unattended-Upgrade::Dirs::Plugins \"/opt\": not known here",
-            "Unattended-Upgrade::Remove-New-Unused-Dependencies \"true\" (its default): of what nobody",
+            "Unattended-Upgrade::Dirs::Plugins \"/opt\": unknown option",
+            "Unattended-Upgrade::Remove-New-Unused-Dependencies \"true\" (its default): only old kernels",
             "DPkg::Options [\"--force-confnew\"]: the administrator's",
         ] {
             let times = left.iter().filter(|left| left.starts_with(expected)).count();

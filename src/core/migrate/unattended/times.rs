@@ -1,4 +1,5 @@
-//! When: `Automatic-Reboot-Time` and `Update-Days`.
+//! Translates `Automatic-Reboot-Time` and `Update-Days` of unattended-upgrades into a maintenance
+//! window.
 
 use std::fmt::Write as _;
 
@@ -14,7 +15,7 @@ const EVERY: &str = "APT::Periodic::Unattended-Upgrade";
 pub(super) fn translate(options: &Options, found: &mut Translation) {
     if let Some(days) = options.one(EVERY).filter(|days| !["0", "1", "always"].contains(days)) {
         let why =
-            "updates are looked for all the time (check.interval) and installed in every window";
+            "lockkeeper checks for updates regularly (check.interval), and installs them in every window";
         found.left.push(Left::new(format!("{EVERY} {days:?}"), why));
     }
     let time = options.one(TIME).filter(|time| *time != "now");
@@ -25,7 +26,7 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
     let start = time.map(clock);
     let names: Option<Vec<String>> = days.iter().map(|day| day_name(day)).collect();
     let (Some(names), false) = (names, start == Some(None)) else {
-        // Without a window every time is good.
+        // Block the migration: without a window, lockkeeper would update at any time.
         let mut said = time.map(|time| format!("{TIME} {time:?}")).into_iter().collect::<Vec<_>>();
         said.extend((!days.is_empty()).then(|| format!("{DAYS} {}", list(&days))));
         let why = "not understood: write a [[window]]";
@@ -48,7 +49,7 @@ pub(super) fn translate(options: &Options, found: &mut Translation) {
     found.set("window", lines, &from);
 }
 
-/// `Monday`, `Mon` or 1 (0 is Sunday) → `mon`. Names in other languages are not known.
+/// Converts `Monday`, `Mon` or 1 (0 is Sunday) into `mon`. Only English day names are supported.
 fn day_name(text: &str) -> Option<String> {
     const DAYS: [&str; 7] =
         ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
@@ -58,7 +59,7 @@ fn day_name(text: &str) -> Option<String> {
     number.or_else(named).map(|day| day[..3].to_owned())
 }
 
-/// `2:00` → `02:00`, as shutdown(8) takes it.
+/// Normalizes a time in the `hh:mm` format of shutdown(8): `2:00` → `02:00`.
 fn clock(text: &str) -> Option<String> {
     let (hours, minutes) = text.split_once(':')?;
     let number = |text: &str, below: u8| {

@@ -1,40 +1,42 @@
-//! The result: lockkeeper's settings, and what was left out.
+//! The result of translating the configuration of unattended-upgrades: lockkeeper settings, and the
+//! options that were not migrated.
 
 use std::fmt::Write as _;
 
 use serde::Serialize;
 
-/// A key of lockkeeper's configuration and its value.
+/// A lockkeeper setting that was translated from an option of unattended-upgrades.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Setting {
-    /// `packages.origins`; `window` for a whole table.
+    /// The configuration key, such as `packages.origins`, or `window` for a whole `[[window]]`
+    /// table.
     pub key: String,
-    /// The value as TOML; of a table its lines.
+    /// The value as TOML; for a table, the lines of its body.
     pub value: String,
-    /// The option it was.
+    /// The unattended-upgrades option that the setting comes from.
     pub from: String,
 }
 
-/// An option that is not carried over.
+/// An option of unattended-upgrades that is not migrated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Left {
-    /// The option, with its value.
+    /// The option's name and value.
     pub option: String,
-    /// Why, and what there is instead.
+    /// Why the option is not migrated, and what to use instead.
     pub why: String,
-    /// Nothing is written before the administrator has set `key`.
+    /// Whether the drop-in may not be written until the administrator has set `key`.
     pub blocks: bool,
-    /// The key that says the same.
+    /// The lockkeeper configuration key that replaces the option.
     #[serde(skip)]
     pub key: Option<String>,
 }
 
-/// What becomes of a configuration.
+/// The result of translating the configuration of unattended-upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Translation {
-    /// What has an equivalent.
+    /// The settings for the options that have an equivalent in lockkeeper.
     pub settings: Vec<Setting>,
-    /// What has none, or needs none.
+    /// The options that have no equivalent in lockkeeper, or need none.
     pub left: Vec<Left>,
 }
 
@@ -53,9 +55,11 @@ impl Translation {
         self.settings.push(Setting { key: key.to_owned(), value, from: from.to_owned() });
     }
 
-    /// Does not overrule the administrator. `place`: where a key is set by them, if it is.
+    /// Drops the settings that the administrator has already configured, and unblocks the options
+    /// that these replace. `origin` returns the file and line where the administrator set a key, if
+    /// they did.
     pub fn spare(&mut self, place: impl Fn(&str) -> Option<String>) {
-        let why = |key: &str| Some(format!("{key} is set already, in {}", place(key)?));
+        let why = |key: &str| Some(format!("{key} is already set in {}", place(key)?));
         for left in &mut self.left {
             if let Some(why) = left.key.as_deref().and_then(&why) {
                 *left = Left { why, blocks: false, ..left.clone() };
@@ -70,12 +74,13 @@ impl Translation {
         });
     }
 
-    /// What keeps it from being written.
+    /// Returns the unmigrated options that prevent the drop-in from being written.
     pub fn blockers(&self) -> impl Iterator<Item = &Left> {
         self.left.iter().filter(|left| left.blocks)
     }
 
-    /// The drop-in that says all this.
+    /// Formats the settings as a TOML drop-in. A later run compares the file with this text, so
+    /// changing the wording makes it refuse drop-ins written by older versions.
     #[must_use]
     pub fn toml(&self) -> String {
         let mut text = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts \
@@ -93,7 +98,7 @@ impl Translation {
     }
 }
 
-/// A string of TOML.
+/// Formats `text` as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
