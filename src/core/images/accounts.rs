@@ -1,18 +1,20 @@
-//! Users and groups of a slot: the machine's own and those of the image, as one table.
+//! Merges the machine's users and groups with those of an image, to produce the account files of an
+//! image slot.
 
 use std::collections::BTreeMap;
 
-/// The tables that belong together, by what their lines say.
+/// The kind of an account file, which determines whether numeric ids can conflict in a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
-    /// `/etc/passwd`, `/etc/group`: the third field is a number that owns files.
+    /// `/etc/passwd`, `/etc/group`: the third field is a uid or gid.
     Numbered,
-    /// `/etc/shadow`, `/etc/gshadow`, `/etc/subuid`, `/etc/subgid`: names only.
+    /// `/etc/shadow`, `/etc/gshadow`, `/etc/subuid`, `/etc/subgid`: entries are matched by name
+    /// only.
     Named,
 }
 
 impl Table {
-    /// The kind of table a file is; `None` when it is none.
+    /// Returns the kind of the account file at `path`; `None` for any other file.
     #[must_use]
     pub fn of(path: &str) -> Option<Self> {
         match path {
@@ -23,32 +25,32 @@ impl Table {
     }
 }
 
-/// Why the accounts of an image do not fit those of the machine.
+/// A uid or gid conflict between an image's accounts and the machine's.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountConflict {
-    /// An account's number would change.
-    #[error("{name} is {on_machine} on this machine and {in_image} in the image")]
+    /// The same account has different ids on the machine and in the image.
+    #[error("{name} has id {on_machine} on this machine but {in_image} in the image")]
     OtherNumber {
-        /// The account.
         name: String,
-        /// Its number on the machine.
+        /// The account's id on the machine.
         on_machine: String,
-        /// Its number in the image.
+        /// The account's id in the image.
         in_image: String,
     },
-    /// One number would own the files of two accounts.
-    #[error("{number} is {on_machine} on this machine and {in_image} in the image")]
+    /// The same id belongs to different accounts on the machine and in the image.
+    #[error("id {number} belongs to {on_machine} on this machine but to {in_image} in the image")]
     SharedNumber {
         /// The user or group id.
         number: String,
-        /// Its account on the machine.
+        /// The account that has this id on the machine.
         on_machine: String,
-        /// Its account in the image.
+        /// The account that has this id in the image.
         in_image: String,
     },
 }
 
-/// The machine's lines, and those of the image whose names the machine does not have.
+/// Merges two account files: all of the machine's entries, followed by the accounts that exist only
+/// in the image.
 pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, AccountConflict> {
     let lines = || machine.lines().filter(|line| !line.is_empty());
     let mut names = BTreeMap::new();

@@ -1,14 +1,18 @@
-//! The table of file systems of a slot: the machine's, but for the root and the boot loader.
+//! Derives an image slot's `/etc/fstab` from the machine's, without the root file system and the
+//! boot loader's partition.
 
-/// Where slots may have file systems of their own, which the initrd mounts.
+/// Mount points at which the slots may have separate file systems; the initrd mounts them.
 pub const OF_SLOTS: [&str; 3] = ["/.slots", "/.slots/a", "/.slots/b"];
-/// What the boot loader lies on, which nothing in a slot is to change; and the root.
+/// Mount points omitted from a slot's fstab: the root, and the EFI system partition, which a slot
+/// must not modify.
 const LEFT_OUT: [&str; 3] = ["/", "/boot/efi", "/efi"];
 
-/// The machine's table for a slot. It has no line for `/`: the initrd has mounted what is the root of a slot,
-/// and options of another file system do not fit it. Nor has it one for file systems of the slots, which
-/// are there already, or for the partition of the firmware.
-/// `/boot` stays a part of the machine's own system, which a slot sees at `base`.
+/// Rewrites the machine's fstab for use inside an image slot.
+///
+/// The entry for `/` is dropped, because the initrd mounts the slot's root and the options of
+/// another file system do not apply to it. So are the slots' file systems, which are already
+/// mounted, and the EFI system partition. `/boot` remains part of the base system and is mounted
+/// below `base`.
 #[must_use]
 pub fn of_slot(table: &str, base: &str) -> String {
     table
@@ -18,7 +22,7 @@ pub fn of_slot(table: &str, base: &str) -> String {
         .collect()
 }
 
-/// Whether a table has a line for a folder.
+/// Returns whether `fstab` has an entry for `mount_point`.
 #[must_use]
 pub fn names(table: &str, folder: &str) -> bool {
     table.lines().any(|line| {

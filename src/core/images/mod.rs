@@ -1,8 +1,10 @@
-//! Two places for whole systems beside the machine's own: what each is worth, by what is found on disk,
-//! and what may be done with it.
+//! The two image slots, each of which can hold a whole operating system beside the *base system*
+//! (the ordinary installation, which messages call "the machine's own system"). This module derives
+//! a slot's state from its files and decides which operations are allowed; `lockkeeper-images` does
+//! the I/O.
 //!
-//! Nothing here is remembered as a verdict. A verdict follows from facts that were written before the act
-//! they tell of (a try, a confirmation), so that a power cut after any of them leaves a true one.
+//! A slot's state is never stored. It is derived from facts that are written before the action they
+//! describe (a trial boot, a confirmation), so it is still correct after a power cut at any point.
 
 pub mod accounts;
 pub mod fstab;
@@ -13,30 +15,26 @@ use serde::{Deserialize, Serialize};
 
 use super::time::BootId;
 
-/// Beginning of the ids of the boot loader's entries; the name of the slot follows.
+/// Prefix of the slots' boot loader entry ids; the slot name follows.
 const ENTRY: &str = "lockkeeper-slot-";
 
-/// A place for a system.
+/// Identifies one of the two image slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Name {
-    /// `a`
     A,
-    /// `b`
     B,
 }
 
 impl Name {
-    /// Both.
     pub const ALL: [Self; 2] = [Self::A, Self::B];
 
-    /// The slot that is called so.
+    /// Parses a slot name (`a` or `b`).
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|name| name.word() == text)
     }
 
-    /// `a`, `b`.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -45,13 +43,14 @@ impl Name {
         }
     }
 
-    /// The id of its entry in the boot loader's menu.
+    /// Returns the id of this slot's entry in the boot loader's menu.
     #[must_use]
     pub fn entry(self) -> String {
         format!("{ENTRY}{}", self.word())
     }
 
-    /// The slot whose entry has that id. systemd-boot has the name of the entry's file for it.
+    /// Returns the slot that a boot loader entry id refers to. systemd-boot uses the entry's file
+    /// name, including `.conf`, as the id.
     #[must_use]
     pub fn of_entry(id: &str) -> Option<Self> {
         let id = id.strip_suffix(".conf").unwrap_or(id);
@@ -65,29 +64,31 @@ impl fmt::Display for Name {
     }
 }
 
-/// Who starts a slot that is tried.
+/// How the machine boots into an image slot for a trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Starter {
-    /// The boot loader, by a choice for the next boot alone.
+    /// Through a one-shot boot loader entry.
     #[default]
     BootLoader,
-    /// The running kernel (kexec), where the boot loader could not take such a choice back.
+    /// By kexec from the running kernel, used if the boot loader cannot clear a one-shot entry.
     Kexec,
 }
 
-/// What was staged, as it was seen on disk when that was done.
+/// Describes the image staged in a slot (`slot.json`), as read back from disk at the end of
+/// staging.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Format of this document: 1.
+    /// Format version, currently 1.
     pub schema: u32,
-    /// The image's `IMAGE_VERSION`, or else the version of the system in it; empty when it says neither.
+    /// `IMAGE_VERSION` from the image's `os-release`, or else `VERSION_ID`; empty if it has
+    /// neither.
     pub version: String,
-    /// SHA-256 of the image as it lies in the slot, in hex.
+    /// SHA-256 of the slot's image file, in hex.
     pub image: String,
-    /// Its length in bytes.
+    /// Size of the image in bytes.
     pub size: u64,
-    /// Release of the kernel (`6.1.0-50-cloud-amd64`), for which the image has modules.
+    /// Release of the slot's kernel (`6.1.0-50-cloud-amd64`); the image has modules for it.
     pub kernel_release: String,
     /// SHA-256 of the slot's copy of the kernel.
     pub kernel: String,
@@ -95,58 +96,57 @@ pub struct Record {
     pub initrd: String,
 }
 
-/// A slot as it is found on disk.
+/// The facts that are stored on disk about one image slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// What was staged into it; `None` when nothing was, to its end.
+    /// The staged image; `None` if staging into this slot has never completed.
     pub record: Option<Record>,
-    /// Somebody has confirmed it.
+    /// Whether the slot has been confirmed after a trial boot.
     pub good: bool,
-    /// The boot in which its try was armed; `None` when it never was.
+    /// The boot during which the slot was armed for a trial; `None` if it never was.
     pub tried: Option<BootId>,
-    /// Who was to start it then.
+    /// The boot method that was in use when the slot was armed.
     pub starter: Starter,
-    /// What the initrd has left of the last try, a line each: `begun`, `entered`, `refused WHY`,
-    /// `deadline SECONDS`.
+    /// The initrd's log of the last trial boot, one event per line: `begun`, `entered`, `refused
+    /// WHY`, `deadline SECONDS`.
     pub trail: Vec<String>,
 }
 
-/// Where the machine is, and where it is going.
+/// Which image slot is running, and which ones the boot loader is set to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Here {
-    /// The slot that runs; `None` for the machine's own system.
+    /// The running slot; `None` for the base system.
     pub running: Option<Name>,
-    /// The boot loader's choice for the next boot alone.
+    /// The slot selected for the next boot only.
     pub once: Option<Name>,
-    /// The boot loader's choice for all others; `None` for the machine's own system.
+    /// The boot loader's default slot; `None` for the base system.
     pub default: Option<Name>,
-    /// The slot that the boot loader did not start, since its kernel or its initrd was damaged, or had no
-    /// sums; until it is staged or armed again.
+    /// The slot that the boot loader refused to start because its kernel or initrd was damaged or
+    /// had no checksums. Cleared when that slot is staged or armed again.
     pub damaged: Option<Name>,
-    /// This boot.
     pub boot: BootId,
 }
 
-/// What a slot is worth.
+/// Where an image slot is in its life cycle: staged, booted on trial, then confirmed or failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", content = "reason", rename_all = "lowercase")]
 pub enum SlotState {
-    /// There is nothing in it that could be started.
+    /// The slot holds no bootable image.
     Empty,
-    /// It may be tried once.
+    /// The slot holds an image that may be booted once on trial.
     Staged,
-    /// The next boot tries it.
+    /// The next boot starts the slot on trial.
     Armed,
-    /// It runs, and nobody has confirmed it yet.
+    /// The slot is running but not confirmed yet.
     Trying,
-    /// It ran, and was confirmed.
+    /// The slot booted and was confirmed.
     Good,
-    /// It was tried and not confirmed: why, in words.
+    /// The slot's trial boot failed or was never confirmed. Holds a human-readable reason.
     Bad(String),
 }
 
 impl SlotState {
-    /// One word.
+    /// Returns the state's name as shown by `rebootctl slots`.
     #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
@@ -159,7 +159,7 @@ impl SlotState {
         }
     }
 
-    /// How often it may still be started without being confirmed.
+    /// Returns how many more times the slot may be booted without being confirmed.
     #[must_use]
     pub const fn tries_left(&self) -> u32 {
         match self {
@@ -169,35 +169,32 @@ impl SlotState {
     }
 }
 
-/// What `rebootctl slots` shows.
+/// The status of both image slots, as shown by `rebootctl slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The slot that runs; `None` for the machine's own system.
+    /// The running slot; `None` for the base system.
     pub running: Option<Name>,
-    /// The slot that the boot loader starts by default; `None` for the machine's own system.
+    /// The boot loader's default slot; `None` for the base system.
     pub default: Option<Name>,
-    /// The slot that is left to the update cycle, and was not tried yet.
+    /// The slot that was offered to the update cycle and has not been tried yet.
     #[serde(default)]
     pub offered: Option<Name>,
-    /// Both slots.
     pub slots: Vec<Shown>,
 }
 
-/// A slot, as it is shown.
+/// One image slot in an [`ImageSlotsReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
-    /// Which.
     pub name: Name,
-    /// What it is worth.
     #[serde(flatten)]
     pub standing: SlotState,
-    /// [`SlotState::tries_left`].
+    /// How many more times the slot may be booted without being confirmed.
     pub tries_left: u32,
-    /// What is in it.
+    /// The staged image; `None` if the slot is empty.
     pub record: Option<Record>,
 }
 
-/// What is to be made of what was found.
+/// Derives a slot's state from its files and the boot loader's settings.
 #[must_use]
 pub fn judge(name: Name, found: &Found, here: &Here) -> SlotState {
     if found.record.is_none() {
@@ -206,7 +203,8 @@ pub fn judge(name: Name, found: &Found, here: &Here) -> SlotState {
     if here.running == Some(name) {
         return if found.good { SlotState::Good } else { SlotState::Trying };
     }
-    // One that was good may be refused by its own initrd, which has the loader start another system then.
+    // The initrd can refuse even a confirmed slot; it then makes the boot loader start another
+    // system.
     let refused = found.trail.last().is_some_and(|line| line.starts_with("refused "));
     if found.good && refused {
         return SlotState::Bad(failure(found));
@@ -224,13 +222,13 @@ pub fn judge(name: Name, found: &Found, here: &Here) -> SlotState {
     }
     match &found.tried {
         None => SlotState::Staged,
-        // The try was written down, and power or somebody has come between: the loader was not told.
+        // The trial was recorded, but arming was interrupted before the boot loader was configured.
         Some(boot) if *boot == here.boot && found.trail.is_empty() => SlotState::Staged,
         Some(_) => SlotState::Bad(failure(found)),
     }
 }
 
-/// Why a try came to nothing, by what the initrd has left of it.
+/// Explains why a trial boot failed, based on the initrd's log.
 fn failure(found: &Found) -> String {
     let trail = &found.trail;
     let after = |word: &str| {
@@ -244,52 +242,48 @@ fn failure(found: &Found) -> String {
         return format!("it was not confirmed within {secs} s, so the machine was reset");
     }
     match trail.last().map(String::as_str) {
-        Some("entered") => "it was started, and the machine was reset before it was confirmed \
-                            and before its time was over: a panic, a lost power, or a reboot"
+        Some("entered") => "it booted, but the machine was reset before the slot was confirmed and before its deadline: a panic, \
+            a power failure, or a reboot"
             .to_owned(),
-        Some(_) => "the initrd began with it, and did not come to its end".to_owned(),
+        Some(_) => "the initrd started to set up the slot but did not finish".to_owned(),
         None if found.starter == Starter::Kexec => {
-            "it was not seen to start: the machine was not rebooted by kexec, its kernel did not come up, or \
-             its initrd did not"
+            "it was not seen to start: the machine was not rebooted by kexec, or the slot's kernel or initrd failed to boot"
                 .to_owned()
         }
-        None => "it was not seen to start: the boot loader did not take it, its kernel did not come up, \
-                 or its initrd did not"
+        None => "it was not seen to start: the boot loader did not select it, or its kernel or initrd failed to boot"
             .to_owned(),
     }
 }
 
-/// Why an operation on the slots is refused.
+/// An operation is not allowed in the current state of the image slots.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SlotRefusal {
-    /// No slot can take an image.
-    #[error("neither slot is free: one of them runs, is started by default, or is tried next")]
+    #[error("neither slot is free: each is running, is the boot loader's default, or is armed for the next boot")]
     NoneFree,
-    /// The slot to try is running.
-    #[error("slot {0} runs already")]
+    /// The slot to be booted on trial is already running.
+    #[error("slot {0} is already running")]
     Running(Name),
-    /// The slot to try is the default.
+    /// The slot to be booted on trial is already the boot loader's default.
     #[error("the next boot starts slot {0} anyway: it is the default")]
     Default(Name),
-    /// The slot to try has no image.
+    /// The slot to be booted on trial has no image.
     #[error("slot {0} is empty")]
     Empty(Name),
-    /// The slot's last trial failed.
-    #[error("slot {name} was tried already: {reason}; --again tries it all the same")]
+    /// The slot's last trial boot failed.
+    #[error("slot {name} was tried already and failed: {reason}; pass --again to try it anyway")]
     FailedBefore {
-        /// The slot.
         name: Name,
-        /// The reason in [`SlotState::Bad`].
+        /// Why the earlier trial boot failed.
         reason: String,
     },
-    /// There is no slot to confirm.
-    #[error("the machine runs its own system, and no slot")]
+    /// There is no slot to confirm, because the base system is running.
+    #[error("the machine is running its own system, not an image slot")]
     NoSlotRuns,
     /// A slot that would be removed is running.
-    #[error("the machine runs slot {0}: `rebootctl slots leave`, and reboot, before")]
+    #[error("the machine is running slot {0}: run `rebootctl slots leave` and reboot first")]
     StillRunning(Name),
-    /// A slot that would be removed is the default.
-    #[error("the boot loader starts slot {0} by default: `rebootctl slots leave` before")]
+    /// A slot that would be removed is the boot loader's default.
+    #[error("the boot loader starts slot {0} by default: run `rebootctl slots leave` first")]
     StillDefault(Name),
 }
 
@@ -298,12 +292,12 @@ pub enum SlotRefusal {
 pub enum Retry {
     /// A failed image is refused.
     Refuse,
-    /// The administrator has passed `--again`.
+    /// A failed image is accepted, because the administrator passed `--again`.
     Allow,
 }
 
-/// The slot that the next image may be written to: never the one that runs, or that the boot loader
-/// starts. Of the others an empty one first, then a bad one, one that was never tried, a good one.
+/// Selects the slot for the next image, never one that is running or that the boot loader is set to
+/// start. Prefers an empty slot, then a bad one, then an untried one, then a good one.
 pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name, SlotRefusal> {
     let in_use = |name: &Name| [here.running, here.default, here.once].contains(&Some(*name));
     let rank = |standing: &SlotState| match standing {
@@ -318,7 +312,7 @@ pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name,
     ranked.min().map(|(_, name)| name).ok_or(SlotRefusal::NoneFree)
 }
 
-/// What speaks against trying a slot.
+/// Checks that a slot may be booted on trial.
 pub fn may_try(
     name: Name,
     standing: &SlotState,
@@ -340,12 +334,12 @@ pub fn may_try(
     }
 }
 
-/// The slot that may be made the default: the one that runs.
+/// Returns the running slot, which is the only one that may be confirmed as the default.
 pub fn may_confirm(here: &Here) -> Result<Name, SlotRefusal> {
     here.running.ok_or(SlotRefusal::NoSlotRuns)
 }
 
-/// What speaks against taking all of it away again.
+/// Checks that the slots may be removed: neither is running or the boot loader's default.
 pub fn may_abandon(here: &Here) -> Result<(), SlotRefusal> {
     match (here.running, here.default) {
         (Some(name), _) => Err(SlotRefusal::StillRunning(name)),
@@ -393,9 +387,9 @@ mod tests {
         assert_eq!(judge(Name::A, &staged(), &own("1")), SlotState::Staged);
         assert_eq!(judge(Name::A, &tried(&[]), &armed), SlotState::Armed);
         let later = Here { boot: boot("2"), ..armed.clone() };
-        assert_eq!(judge(Name::A, &tried(&[]), &later), SlotState::Armed, "power came between");
+        assert_eq!(judge(Name::A, &tried(&[]), &later), SlotState::Armed, "still armed after a power cut");
         let kept = judge(Name::A, &tried(&["begun", "entered"]), &later);
-        assert!(matches!(kept, SlotState::Bad(_)), "GRUB could not take its choice back");
+        assert!(matches!(kept, SlotState::Bad(_)), "GRUB could not clear its one-shot entry");
         assert_eq!(judge(Name::A, &tried(&["begun", "entered"]), &in_it), SlotState::Trying);
         let good = Found { good: true, ..tried(&["begun", "entered"]) };
         for here in [&in_it, &own("3"), &armed] {
@@ -413,7 +407,7 @@ mod tests {
     fn a_try_that_nobody_confirmed_is_bad_in_the_next_boot_and_says_why() {
         for (trail, part) in [
             (&[][..], "not seen to start"),
-            (&["begun"], "did not come to its end"),
+            (&["begun"], "did not finish"),
             (&["begun", "entered"], "a panic"),
             (&["begun", "entered", "deadline 120"], "within 120 s"),
             (&["begun", "refused it has no /sbin/init"], "refused it: it has no /sbin/init"),
@@ -439,8 +433,8 @@ mod tests {
         let refused = good(&["begun", "entered", "begun", "refused x"]);
         assert!(why(&refused).contains("it: x"));
         let forgotten = judge(Name::A, &refused, &own("2"));
-        assert!(matches!(forgotten, SlotState::Bad(_)), "the loader has another default since");
-        assert_eq!(judge(Name::A, &staged(), &here), SlotState::Staged, "that was another image");
+        assert!(matches!(forgotten, SlotState::Bad(_)), "stays bad after the default entry has changed");
+        assert_eq!(judge(Name::A, &staged(), &here), SlotState::Staged, "the damage report was for an earlier image");
         let inside = Here { running: Some(Name::A), ..here };
         assert_eq!(judge(Name::A, &good(&["begun", "entered"]), &inside), SlotState::Good);
     }
