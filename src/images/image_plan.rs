@@ -1,5 +1,6 @@
-//! A plan that is a whole system: the next boot tries it, and whatever comes of that, it is kept or left.
-//! What changes slots is done in a unit of its own, since the executor may write to none of them.
+//! Executes an update plan that consists of a system image: the next boot starts the image on
+//! trial, and it is then either confirmed or rolled back. Slots are modified in a transient unit,
+//! because the executor's sandbox cannot write to them.
 
 use std::time::Duration;
 
@@ -28,23 +29,24 @@ use zbus::Connection;
 
 use crate::slots::{Held, Refusal, SlotError, Slots};
 
-/// Whoever changes slots for the cycle meets this unit.
+/// The transient unit in which the update cycle modifies slots.
 const UNIT: &str = "lockkeeper-slots.service";
-/// An image is read back from the disk.
+/// Long enough to read a whole image back from disk.
 const LIMIT: Duration = Duration::from_secs(550);
 
-/// What the unit is told to do with an image: `lockkeeper-executor slots WORD SHA256`.
+/// An operation on an image that runs in the transient unit, as `lockkeeper-executor slots COMMAND
+/// SHA256`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// [`Slots::try_image`]
+    /// Arms the image's slot for a trial boot ([`ImageSlots::arm_image`]).
     Try,
-    /// [`Slots::take_back`]
+    /// Cancels a trial boot that has not started ([`ImageSlots::cancel_trial`]).
     TakeBack,
-    /// [`Slots::keep_image`]
+    /// Makes the running image the default ([`ImageSlots::confirm_image`]).
     Keep,
-    /// [`Slots::give_up`]
+    /// Makes the next boot return to the previous system ([`ImageSlots::roll_back_image`]).
     GiveUp,
-    /// [`Slots::forgive`]
+    /// Allows a failed image to be tried again ([`ImageSlots::allow_image`]).
     Forgive,
 }
 
@@ -61,16 +63,16 @@ impl Verb {
         }
     }
 
-    /// The verb of a word.
+    /// Parses a command name from the unit's command line.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|verb| verb.word() == word)
     }
 
-    /// The main process of the unit.
+    /// Runs the command as the transient unit's main process, and returns a message for the log.
     ///
     /// # Errors
-    /// When it is not done; the system from before is started then, or the one that runs.
+    /// If the command fails. The next boot then starts the previous system or the running one.
     pub async fn carry_out(self, settings: Settings, image: &str) -> Result<String, SlotError> {
         let verify = settings.verify;
         let slots = Slots::new(settings.slots);
@@ -90,33 +92,33 @@ impl Verb {
     }
 }
 
-/// Something about the plan of a system could not be done, or not be seen.
+/// An image plan could not be executed, or its state could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// The plan's files.
+    /// The plan's files could not be read or written.
     #[error(transparent)]
     Packages(#[from] PackageError),
-    /// The slots.
     #[error(transparent)]
     Slots(#[from] SlotError),
-    /// systemd or logind.
+    /// A call to systemd or logind failed.
     #[error(transparent)]
     Systemd(#[from] SystemdError),
-    /// The current boot is not known.
+    /// The current boot id could not be determined.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The unit that changes slots.
+    /// The transient unit that modifies slots could not be run.
     #[error(transparent)]
     Unit(#[from] OwnUnitError),
-    /// What it said.
+    /// The transient unit that modifies slots ran and reported a failure.
     #[error("{UNIT} {0}")]
     Undone(Complaint),
-    /// What is to be kept does not run.
-    #[error("image {0} does not run")]
+    /// The image to be confirmed is not the running system.
+    #[error("image {0} is not running")]
     Away(String),
 }
 
-/// The plan of a system, and the machine.
+/// An update plan that consists of a system image, with the operations that apply it to this
+/// machine.
 #[derive(Debug)]
 pub struct ImagePlan<'a> {
     layout: &'a Layout,
@@ -124,10 +126,7 @@ pub struct ImagePlan<'a> {
     image: SystemImage,
 }
 
-/// The image that somebody has left to the update cycle, as a plan.
-///
-/// # Errors
-/// When the slots cannot be looked at.
+/// Returns a plan for the image that an administrator has offered to the update cycle, if any.
 pub fn offered(layout: &Layout) -> Result<Option<Plan>, SlotError> {
     let of = |(_, record): (Name, Record)| {
         let (version, sha256, size) = (record.version, record.image, record.size);
@@ -136,34 +135,29 @@ pub fn offered(layout: &Layout) -> Result<Option<Plan>, SlotError> {
     Ok(Slots::to_look_at(layout).offered()?.map(of))
 }
 
-/// What of slots is against a plan of packages that was not begun yet.
-///
-/// # Errors
-/// When the slots cannot be looked at.
+/// Returns a refusal if a package update must not start because an image slot is armed or on trial.
 pub fn against_packages(layout: &Layout) -> Result<Option<Refusal>, SlotError> {
     let found = Slots::to_look_at(layout).on_trial()?;
     Ok(found.map(|(slot, state)| Refusal::PackagesDuringTrial { slot, state }))
 }
 
-/// What of slots is against a reboot that is not for one: what is tried by hand is for whoever tries it to
-/// start, and to confirm. The rollback of a system that was given up is a reboot.
-///
-/// # Errors
-/// When the slots cannot be looked at.
+/// Returns a refusal if an ordinary reboot must wait because an image slot is armed or on trial:
+/// the administrator who armed a slot also boots and confirms it. The reboot that rolls an image
+/// back is allowed.
 pub fn against_reboot(layout: &Layout) -> Result<Option<Refusal>, SlotError> {
     let found = Slots::to_look_at(layout).on_trial()?;
     let found = found.filter(|_| !matches!(evidence(layout), Evidence::Yes { .. }));
     Ok(found.map(|(slot, state)| Refusal::RebootDuringTrial { slot, state }))
 }
 
-/// Does a system that was given up still run?
+/// Reports that a reboot is needed if an image that is being rolled back is still running.
 #[must_use]
 pub fn evidence(layout: &Layout) -> Evidence {
     match left_behind(layout) {
         Ok(None) => Evidence::No,
         Ok(Some(id)) => Evidence::Yes {
             reasons: vec![format!(
-                "the system from before plan {} waits for the next boot",
+                "a reboot is needed to return to the system from before plan {}",
                 id.short()
             )],
         },
@@ -171,6 +165,7 @@ pub fn evidence(layout: &Layout) -> Evidence {
     }
 }
 
+/// Returns the plan whose image is still running although its rollback has started.
 fn left_behind(layout: &Layout) -> Result<Option<PlanId>, ImageError> {
     for id in plans::systems(layout)? {
         if plans::is_gone_back_from(layout, &id)?
@@ -184,10 +179,7 @@ fn left_behind(layout: &Layout) -> Result<Option<PlanId>, ImageError> {
 }
 
 impl<'a> ImagePlan<'a> {
-    /// `None` for a plan of packages, and for one that is not known.
-    ///
-    /// # Errors
-    /// When the plan's document is damaged.
+    /// Loads an image plan. Returns `None` for a package plan or an unknown id.
     pub fn of(layout: &'a Layout, id: &'a PlanId) -> Result<Option<Self>, PackageError> {
         if !layout.systems().join(id.as_str()).is_dir() {
             return Ok(None);
@@ -200,10 +192,7 @@ impl<'a> ImagePlan<'a> {
         Slots::to_look_at(self.layout).held(&self.image.sha256)
     }
 
-    /// The slot it lies in.
-    ///
-    /// # Errors
-    /// When the slots cannot be looked at.
+    /// Returns the slot that holds the plan's image.
     pub fn slot(&self) -> Result<Option<Name>, SlotError> {
         Ok(self.held()?.map(|held| held.name))
     }
@@ -215,7 +204,7 @@ impl<'a> ImagePlan<'a> {
     async fn have(&self, bus: &Connection, verb: Verb) -> Result<(), ImageError> {
         let unit = OwnUnit {
             unit: UNIT,
-            description: "lockkeeper's slots",
+            description: "lockkeeper: modifying image slots",
             arguments: &["slots", verb.word(), &self.image.sha256],
             limit: LIMIT,
         };
@@ -227,10 +216,8 @@ impl<'a> ImagePlan<'a> {
         Ok(())
     }
 
-    /// What is against having the next boot try it, if that was not begun.
-    ///
-    /// # Errors
-    /// When the slots, or the plan's files, cannot be read.
+    /// Returns the reason why the image cannot be booted on trial, if any. A trial that has already
+    /// started is never refused.
     pub fn against(&self) -> Result<Option<Refusal>, ImageError> {
         let layout = self.layout;
         if plans::is_under_way(layout, self.id)? {
@@ -252,10 +239,8 @@ impl<'a> ImagePlan<'a> {
         Ok(Slots::to_look_at(layout).against(&self.image.sha256)?)
     }
 
-    /// It lies in a slot, and may be tried. Whoever stages it again means to try it again.
-    ///
-    /// # Errors
-    /// When it does not, or the slots cannot be looked at.
+    /// Checks that the image is in a slot and may be booted on trial. Earlier results are cleared,
+    /// because staging an image again is a request to retry it.
     pub fn stage(&self) -> Result<(), ImageError> {
         let layout = self.layout;
         if plans::is_under_way(layout, self.id)? {
@@ -269,11 +254,11 @@ impl<'a> ImagePlan<'a> {
         }
     }
 
-    /// Has the next boot try it and asks logind for that, if `boot_id` is still the running boot. Where
-    /// the answer is no, nothing of it is left.
+    /// Arms the image's slot and requests a reboot from logind, if `boot_id` is still the current
+    /// boot. If arming fails or the reboot is refused, the slot is disarmed again.
     ///
     /// # Errors
-    /// When it cannot be arranged; the reboot may be under way.
+    /// If a step fails; the reboot may already be in progress.
     pub async fn reboot(
         &self,
         bus: &Connection,
@@ -287,7 +272,7 @@ impl<'a> ImagePlan<'a> {
             self.take_back(bus).await?;
             return Ok(RebootReport::NotReady { reason: chain(&error) });
         }
-        // From here on what comes of the next boot is what has come of the try.
+        // From now on, the outcome of the next boot counts as the outcome of the trial.
         plans::count_attempts(self.layout, self.id, Way::There, 1)?;
         let answer = match Slots::to_look_at(self.layout).starter()? {
             Starter::BootLoader => systemd.reboot().await,
@@ -299,7 +284,7 @@ impl<'a> ImagePlan<'a> {
                 Ok(RebootReport::Accepted)
             }
             Rebooting::Refused(reason) => {
-                tracing::warn!("the reboot into a slot is refused: {reason}");
+                tracing::warn!("the reboot into the image slot was refused: {reason}");
                 self.take_back(bus).await?;
                 Ok(RebootReport::Refused { reason })
             }
@@ -311,21 +296,20 @@ impl<'a> ImagePlan<'a> {
         Ok(plans::forget_result(self.layout, self.id, Way::There)?)
     }
 
-    /// What has come of the try. Asked again after each boot, as long as it is not confirmed.
-    ///
-    /// # Errors
-    /// When that cannot be determined.
+    /// Returns the outcome of the trial boot. Called again after every boot until the image is
+    /// confirmed.
     pub async fn finish(&self, bus: &Connection) -> Result<ApplyReport, ImageError> {
         if let Some(report) = self.judge()? {
             return Ok(report);
         }
-        // Cut off before it was arranged: another try costs no more than this one.
+        // Interrupted before the slot was armed, so no attempt was used up and the trial can be
+        // repeated.
         self.take_back(bus).await?;
-        let reason = "the machine was rebooted before its boot loader was told of the slot";
+        let reason = "the machine was rebooted before the boot loader was set to start the slot";
         Ok(ApplyReport::Refused { reason: reason.to_owned() })
     }
 
-    /// What has come of the try; `None` when there was none.
+    /// Determines and records the outcome of the trial boot; `None` if no trial took place.
     fn judge(&self) -> Result<Option<ApplyReport>, ImageError> {
         let layout = self.layout;
         let held = self.held()?;
@@ -339,36 +323,35 @@ impl<'a> ImagePlan<'a> {
         if plans::attempts(layout, self.id, Way::There)? == 0 && !begun {
             return Ok(None);
         }
-        let reason = format!("image {} was left: {}", self.image.version, why_left(held));
+        let reason = format!("image {} failed its trial boot: {}", self.image.version, why_left(held));
         plans::count_attempts(layout, self.id, Way::There, 1)?;
         let failed = Outcome::Failed { reason: reason.clone() };
         plans::set_result(layout, self.id, Way::There, &failed)?;
         Ok(Some(ApplyReport::Failed { reason, alone: false }))
     }
 
-    /// What is wrong with the machine, as far as it is to run the image.
-    ///
-    /// # Errors
-    /// When that cannot be determined.
+    /// Returns health problems if the image is running when it should not be, or the other way
+    /// round.
     pub fn problems(&self, expected: Expected) -> Result<Vec<String>, ImageError> {
         let runs = self.runs()?;
         let left = plans::is_gone_back_from(self.layout, self.id)?;
         let version = &self.image.version;
         Ok(match (runs, left) {
             (true, true) => vec![format!(
-                "image {version} was given up and still runs: the machine has to reboot"
+                "image {version} was rolled back but is still running: the machine has to reboot"
             )],
             (false, false) if expected == Expected::Installed => {
-                vec![format!("image {version} does not run")]
+                vec![format!("image {version} is not running")]
             }
             _ => Vec::new(),
         })
     }
 
-    /// It is what the machine starts from now on; one that was left already is only forgotten.
+    /// Makes the running image the boot loader's default. For an image that has failed or was
+    /// rolled back, only finishes the bookkeeping.
     ///
     /// # Errors
-    /// When it is not; then the next boot leaves it.
+    /// If the image cannot be confirmed; the next boot then returns to the previous system.
     pub async fn confirm(&self, bus: &Connection) -> Result<(), ImageError> {
         let layout = self.layout;
         let has_failed =
@@ -385,36 +368,31 @@ impl<'a> ImagePlan<'a> {
         } else if plans::result(layout, self.id, Way::Back)?.is_none() && !self.runs()? {
             plans::set_result(layout, self.id, Way::Back, &Outcome::Complete)?;
         }
-        // It is what the machine starts, whatever comes of the rest.
+        // The default boot entry is settled, so a failed cleanup must not fail the confirmation.
         if let Err(error) = plans::prune_systems(layout, self.id) {
-            tracing::warn!("plans that are of no use any more: {}", chain(&error));
+            tracing::warn!("cannot remove obsolete image plans: {}", chain(&error));
         }
         Ok(())
     }
 
-    /// It is left: at once where it does not run, else with the next boot.
-    ///
-    /// # Errors
-    /// When that cannot be arranged, or not be written down.
+    /// Rolls the image back: immediately if it is not running, otherwise with the next boot.
     pub async fn undo(&self, bus: &Connection) -> Result<(), ImageError> {
         let layout = self.layout;
         plans::count_attempts(layout, self.id, Way::Back, 1)?;
         if plans::result(layout, self.id, Way::There)?.is_none() {
-            let reason = "it was given up".to_owned();
+            let reason = "it was rolled back".to_owned();
             plans::set_result(layout, self.id, Way::There, &Outcome::Failed { reason })?;
         }
         self.have(bus, Verb::GiveUp).await?;
-        // The slot is given up, so the reboot must follow. `confirm` writes the result if this fails.
+        // The slot is already marked as failed, so the reboot must follow. If this write fails,
+        // `confirm` records the result later.
         if let Err(error) = plans::set_result(layout, self.id, Way::Back, &Outcome::Complete) {
-            tracing::warn!("the end of the rollback is not recorded: {}", chain(&error));
+            tracing::warn!("cannot record that the rollback is complete: {}", chain(&error));
         }
         Ok(())
     }
 
-    /// It may be tried again, though it was bad.
-    ///
-    /// # Errors
-    /// When that cannot be written down.
+    /// Allows the image to be tried again after a failed trial.
     pub async fn forgive(&self, bus: &Connection) -> Result<(), ImageError> {
         self.have(bus, Verb::Forgive).await
     }
@@ -423,8 +401,8 @@ impl<'a> ImagePlan<'a> {
 fn why_left(held: Option<Held>) -> String {
     match held.map(|held| held.standing) {
         Some(SlotState::Bad(why)) => why,
-        Some(standing) => format!("its slot is {}, and another system runs", standing.word()),
-        None => "its slot holds something else".to_owned(),
+        Some(standing) => format!("its slot is {}, and another system is running", standing.word()),
+        None => "its slot now holds a different image".to_owned(),
     }
 }
 
@@ -435,7 +413,7 @@ mod tests {
     use super::*;
     use crate::slots::lab;
 
-    /// A machine with an image in slot a, and its plan.
+    /// Creates a test machine with an image in slot a, and a plan for that image.
     fn machine() -> (lab::Lab, PlanId) {
         let lab = lab::Lab::new();
         let sha256 = lab.stage(Name::A, "a");
@@ -470,9 +448,9 @@ mod tests {
         assert_eq!(reason(plan.judge().unwrap().unwrap()), "applied");
         assert!(plan.problems(Expected::Installed).unwrap().is_empty());
         lab.boots(None);
-        let why = "failed: image 7 was left: it was started";
+        let why = "failed: image 7 failed its trial boot: it booted";
         assert!(reason(plan.judge().unwrap().unwrap()).starts_with(why), "{:?}", plan.judge());
-        assert_eq!(plan.problems(Expected::Installed).unwrap(), ["image 7 does not run"]);
+        assert_eq!(plan.problems(Expected::Installed).unwrap(), ["image 7 is not running"]);
         assert!(plan.problems(Expected::InstalledOrUndone).unwrap().is_empty());
         assert!(plan.against().unwrap().unwrap().to_string().contains("tried already"));
         assert!(plans::system_under_way(lab.layout()).unwrap().is_none());
@@ -488,13 +466,13 @@ mod tests {
         plans::count_attempts(lab.layout(), &id, Way::Back, 1).unwrap();
         assert!(matches!(evidence(lab.layout()), Evidence::Yes { .. }));
         assert!(plan.problems(Expected::InstalledOrUndone).unwrap()[0].contains("has to reboot"));
-        assert!(against_reboot(lab.layout()).unwrap().is_none(), "it is the rollback");
+        assert!(against_reboot(lab.layout()).unwrap().is_none(), "the rollback reboot is allowed");
         lab.slots().give_up(&plan.image.sha256).unwrap();
         lab.boots(None);
         assert_eq!(evidence(lab.layout()), Evidence::No);
         assert!(plan.problems(Expected::InstalledOrUndone).unwrap().is_empty());
         plans::set_result(lab.layout(), &id, Way::Back, &Outcome::Complete).unwrap();
-        // Tried by hand, it is nothing to be left.
+        // A manual trial of the same image is not a pending rollback.
         lab.slots().arm(Some(Name::A), Retry::Allow).unwrap();
         lab.boots(Some(Name::A));
         assert_eq!(evidence(lab.layout()), Evidence::No);
@@ -509,7 +487,7 @@ mod tests {
         let other = PlanId::parse(&"ab".repeat(32)).unwrap();
         std::fs::create_dir_all(lab.layout().plan(&other)).unwrap();
         plans::count_attempts(lab.layout(), &other, Way::There, 1).unwrap();
-        assert!(plan.against().unwrap().unwrap().to_string().contains("an update has begun"));
+        assert!(plan.against().unwrap().unwrap().to_string().contains("a package update has started"));
         plans::forget_result(lab.layout(), &other, Way::There).unwrap();
         lab.slots().try_image(&plan.image.sha256, Duration::ZERO).unwrap();
         assert!(
@@ -525,7 +503,7 @@ mod tests {
         lab.slots().take_back(&plan.image.sha256).unwrap();
         assert!(against_reboot(lab.layout()).unwrap().is_none());
         lab.slots().withdraw().unwrap();
-        assert!(plan.against().unwrap().unwrap().to_string().contains("nobody leaves it"));
+        assert!(plan.against().unwrap().unwrap().to_string().contains("no longer offered"));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Making an ordinary installation ready for slots, and undoing that.
+//! Sets up an ordinary installation for image slots (`rebootctl slots adopt`), and reverts that
+//! (`rebootctl slots abandon`).
 
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -15,16 +16,17 @@ use super::{
 };
 use crate::storage::Adopted;
 
-/// Where the package has what is put into place.
+/// The directory in which the package ships the files that `adopt` installs.
 const OURS: &str = "/usr/share/lockkeeper/slots";
 const DEFAULTS: &str = "/etc/default/grub.d/zz-lockkeeper-slots.cfg";
 const SAVED: &str = "# Written by `rebootctl slots adopt`: a confirmed slot is kept in grubenv.\nGRUB_DEFAULT=saved\n";
 
 impl Slots {
-    /// What [`adopt`](Self::adopt) would change, a line each, once it is known that it can.
+    /// Checks that the machine supports image slots, and lists the changes that
+    /// [`adopt`](Self::adopt) would make, one per line.
     pub async fn plan(&self) -> Result<String, SlotError> {
         let starter = self.fits().await?;
-        let mut lines = vec!["This would be changed, and nothing else:".to_owned()];
+        let mut lines = vec!["Only these changes would be made:".to_owned()];
         for (_, path, what) in self.files() {
             lines.push(format!("  {path} is written: {what}"));
         }
@@ -37,20 +39,20 @@ impl Slots {
             ));
             lines.push("  GRUB's menu is recreated (update-grub)".to_owned());
         }
-        lines.push("  /.slots is for root only, and made if it is not there".to_owned());
+        lines.push("  /.slots is created if it is missing, and made accessible to root only".to_owned());
         if starter == Starter::Kexec {
             let how =
-                "Slots will be tried by kexec, since GRUB writes nothing where its variables are.";
+                "Slots will be tried by kexec, because GRUB cannot write to its environment block here.";
             lines.push(how.to_owned());
         }
         lines.push(
-            "`rebootctl slots adopt --yes` does it, `rebootctl slots abandon` undoes it."
+            "Run `rebootctl slots adopt --yes` to make these changes; `rebootctl slots abandon` reverts them."
                 .to_owned(),
         );
         Ok(lines.join("\n"))
     }
 
-    /// GRUB starts the machine, and not systemd-boot.
+    /// Returns whether the machine boots with GRUB rather than systemd-boot.
     fn has_grub(&self) -> bool {
         matches!(self.place.choices(), Choices::Grub(_))
     }
@@ -59,13 +61,13 @@ impl Slots {
         if self.has_grub() { &FILES } else { &FILES[..IN_INITRD.len()] }
     }
 
-    /// Who can start slots here, if the machine may have some.
+    /// Checks that the machine supports image slots, and returns how trial boots can be started.
     async fn fits(&self) -> Result<Starter, SlotError> {
         Ok(obstacles::starter(&self.layout).await.map_err(Refusal::Unsuitable)?)
     }
 
-    /// Makes the machine ready. May be run again after it was cut off, and after the package has brought
-    /// other files.
+    /// Sets the machine up for image slots. May be repeated after an interruption, or after a
+    /// package upgrade has changed the support files.
     pub async fn adopt(&self) -> Result<String, SlotError> {
         let before = self.place.adopted()?;
         if let Some(name) = self.here()?.running {
@@ -73,23 +75,23 @@ impl Slots {
         }
         let is_complete = before.as_ref().is_some_and(|adopted| adopted.complete);
         if is_complete && self.moved()?.is_none() && self.outdated()?.is_none() {
-            return Ok("this machine is ready for slots already".to_owned());
+            return Ok("this machine is already ready for slots".to_owned());
         }
         let starter = self.fits().await?;
         self.free_of_trials()?;
         let top = self.place.top();
-        fs::create_dir_all(top).map_err(SlotError::io("make /.slots"))?;
+        fs::create_dir_all(top).map_err(SlotError::io("create /.slots"))?;
         fs::set_permissions(top, fs::Permissions::from_mode(0o700))
-            .map_err(SlotError::io("close /.slots"))?;
+            .map_err(SlotError::io("restrict the permissions of /.slots"))?;
         let saved = match before {
             Some(adopted) => adopted.saved_entry,
             None => self.saved_entry()?,
         };
         let _lock = self.alone()?;
-        let places = self.place.settle().map_err(SlotError::io("make the places of slots"))?;
+        let places = self.place.settle().map_err(SlotError::io("create the slot directories"))?;
         let note = Adopted::begun(saved, starter, places);
         self.place.adopt(&note)?;
-        // A slot that was confirmed before all of that is renewed stays the default.
+        // When adopting again, a confirmed slot stays the default.
         let kept = match self.here()?.default {
             Some(name) => self.place.found(name)?.good,
             None => false,
@@ -119,20 +121,21 @@ impl Slots {
         Ok("this machine is ready for slots".to_owned())
     }
 
-    /// A slot that was confirmed when GRUB did not ask for sums is one that it starts.
+    /// Writes checksums for confirmed slots, so that GRUB can still start a slot that was confirmed
+    /// before its menu entry required them.
     fn give_sums(&self) -> Result<(), SlotError> {
         let (_, standings, records) = self.all()?;
         for ((name, standing), record) in standings.into_iter().zip(records) {
             if let (SlotState::Good, Some(record)) = (standing, record) {
                 let sums = self.place.write_sums(name, &record);
-                sums.map_err(SlotError::io("write the sums for GRUB"))?;
+                sums.map_err(SlotError::io("write the checksums for GRUB"))?;
             }
         }
         Ok(())
     }
 
-    /// Undoes [`adopt`](Self::adopt), also one that was cut off; slots are removed with all that is in
-    /// them.
+    /// Reverts a complete or interrupted [`adopt`](Self::adopt), and deletes the slots with their
+    /// contents.
     pub async fn abandon(&self) -> Result<String, SlotError> {
         let Some(adopted) = self.place.adopted()? else {
             return Err(Refusal::NothingToAbandon.into());
@@ -153,13 +156,13 @@ impl Slots {
                 _ => {}
             }
         }
-        // Newer kernels have brought initrds of their own since.
+        // Rebuild all initrds: those of kernels installed since `adopt` contain our scripts too.
         self.remake("all").await?;
         self.place.clear().map_err(SlotError::io("remove /.slots"))?;
-        Ok("slots are gone; the initrd and the loader's menu are recreated without them".to_owned())
+        Ok("the slots are removed; the initrd and the boot menu were rebuilt without them".to_owned())
     }
 
-    /// What the default entry is to stay.
+    /// Returns the boot loader's current default entry, which `adopt` must preserve.
     fn saved_entry(&self) -> Result<String, SlotError> {
         let choices = self.place.choices();
         let saved = choices.get(Choice::Default);
@@ -171,20 +174,21 @@ impl Slots {
         }
     }
 
-    /// A slot whose place is in another file system than when the machine was made ready.
+    /// Returns a slot whose directory is on a different file system than when the machine was
+    /// adopted.
     fn moved(&self) -> Result<Option<Name>, SlotError> {
         let Some(Adopted { places, .. }) = self.place.adopted()? else { return Ok(None) };
         for (name, known) in Name::ALL.into_iter().zip(places) {
             let found = self.place.file_system(name);
-            if found.map_err(SlotError::io(format!("look at the place of slot {name}")))? != known {
+            if found.map_err(SlotError::io(format!("inspect the directory of slot {name}")))? != known {
                 return Ok(Some(name));
             }
         }
         Ok(None)
     }
 
-    /// Each of our files is in place as the machine's own package has it, and the slots are where the loader looks
-    /// for them.
+    /// Checks that the installed support files match the base system's package, and that the slots
+    /// are still where the boot loader expects them.
     pub(super) fn is_up_to_date(&self) -> Result<(), SlotError> {
         if let Some(name) = self.moved()? {
             let place = self.place.home(name);
@@ -196,7 +200,7 @@ impl Slots {
         }
     }
 
-    /// The first of our files that is not what the package has.
+    /// Returns the first installed support file that differs from the packaged version.
     fn outdated(&self) -> Result<Option<&'static str>, SlotError> {
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -216,20 +220,21 @@ impl Slots {
         Ok((defaults.as_deref() != Some(SAVED.as_bytes())).then_some(DEFAULTS))
     }
 
-    /// Initrd and menu, by the distribution's own programs. `kernel`: a release, or `all`.
+    /// Rebuilds the initrd and the GRUB menu with the distribution's tools. `kernel` is a kernel
+    /// release or `all`.
     async fn remake(&self, kernel: &str) -> Result<(), SlotError> {
         Command::new("update-initramfs").args(["-u", "-k", kernel]).output().await?;
         if self.has_grub() {
             Command::new("update-grub").output().await?;
         }
-        // GRUB reads the disk as it is, without the file system's journal.
+        // GRUB reads the disk without replaying the file system's journal.
         Command::new("sync").output().await?;
         Ok(())
     }
 }
 
-/// What was saved is the default entry, unless the menu has a fixed one, or it is one of ours from a time
-/// before.
+/// Returns GRUB's `saved_entry` if it is the effective default. Returns an empty string if the menu
+/// has a fixed default, or if `saved_entry` names a slot from an earlier adoption.
 fn remembered(menu: &str, saved: String) -> String {
     match default_of(menu) {
         Some(SAVED_ENTRY) if Name::of_entry(&saved).is_none() => saved,
@@ -241,7 +246,7 @@ fn menu() -> Result<String, SlotError> {
     fs::read_to_string(MENU).map_err(SlotError::io(format!("read {MENU}")))
 }
 
-/// What a machine that is ready has, for tests.
+/// Installs the GRUB drop-in file that an adopted machine has.
 #[cfg(test)]
 pub(super) fn settle(place: &crate::storage::Place) {
     fs::write(place.own(DEFAULTS), SAVED).unwrap();
@@ -286,12 +291,12 @@ mod tests {
         let adopted = |places| Adopted::begun(String::new(), Starter::default(), places);
         slots.place.adopt(&adopted([a, b + 1])).unwrap();
         let why = slots.is_up_to_date().unwrap_err().to_string();
-        assert!(why.contains(".slots/b is in another file system"), "{why}");
+        assert!(why.contains(".slots/b is on a different file system"), "{why}");
         slots.place.adopt(&adopted([a, b])).unwrap();
         slots.is_up_to_date().unwrap();
         put(&format!("{OURS}/initramfs-script"), "newer");
         let why = slots.is_up_to_date().unwrap_err().to_string();
-        assert!(why.contains("local-bottom") && why.contains("adopt again"), "{why}");
+        assert!(why.contains("local-bottom") && why.contains("adopt --yes"), "{why}");
         put(FILES[1].1, "newer");
         fs::remove_file(at(DEFAULTS)).unwrap();
         assert_eq!(slots.outdated().unwrap(), Some(DEFAULTS));

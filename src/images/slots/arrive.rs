@@ -1,5 +1,6 @@
-//! The image of a plan, which somebody without privileges fetches piece by piece, into the slot that is
-//! free. Both verbs may be cut off anywhere, and be asked for again.
+//! Receives a plan's image into the free slot while the unprivileged agent downloads it chunk by
+//! chunk. Both steps (listing the missing chunks and receiving them) may be interrupted at any
+//! point and repeated.
 
 use std::{io::Read, path::PathBuf};
 
@@ -17,13 +18,14 @@ use serde::{Deserialize, Serialize};
 use super::{Refusal, SlotError, Slots, incoming::Incoming};
 use crate::storage::UNFIT;
 
-/// Format of [`Answer`].
+/// Format version of [`MissingChunksFile`].
 pub const SCHEMA: u32 = 1;
 
-/// So long nobody fetches it for nothing. What was wrong may have been the machine's fault, and be fixed.
+/// How long an unusable image is not downloaded again. The pause ends because the cause may be on
+/// the machine and may get fixed.
 const PAUSE: SignedDuration = SignedDuration::from_hours(24);
 
-/// The image that came whole last, and does not do here.
+/// Records the last image that was downloaded completely but cannot be used on this machine.
 #[derive(Serialize, Deserialize)]
 struct Unfit {
     schema: u32,
@@ -32,35 +34,36 @@ struct Unfit {
     seen: Timestamp,
 }
 
-/// What [`Slots::write_lacks`] has found, for the service.
+/// The result of [`ImageSlots::write_missing_chunks`], stored in a file for the executor's D-Bus
+/// service.
 #[derive(Serialize, Deserialize)]
 pub struct Answer {
     schema: u32,
-    /// Of which plan.
     pub plan: PlanId,
-    /// What is missing.
+    /// The parts of the image that still have to be downloaded.
     pub lacks: Lacks,
 }
 
-/// The index of the image that is under way, where the service has put it once it was believed.
+/// Returns the path at which the executor stores the verified chunk index of the image being
+/// downloaded.
 #[must_use]
 pub fn index_file(layout: &Layout) -> PathBuf {
     layout.state().join("image.index")
 }
 
-/// Where [`Answer`] is.
+/// Returns the path of the [`MissingChunksFile`].
 #[must_use]
 pub fn answer_file(layout: &Layout) -> PathBuf {
     layout.state().join("image-lacks.json")
 }
 
 impl Slots {
-    /// Finds out what must be fetched for the image of a plan, and writes it down. What the slots have of it
-    /// is copied.
+    /// Determines which chunks of a plan's image must be downloaded, and writes the list to a file.
+    /// Chunks that the slots' images already contain are copied from there.
     pub fn write_lacks(&self, id: &PlanId) -> Result<String, SlotError> {
         let answer = Answer { schema: SCHEMA, plan: id.clone(), lacks: self.lacks(id)? };
         state_file::write(&answer_file(&self.layout), &answer)?;
-        Ok("what is missing is known".to_owned())
+        Ok("the missing chunks are listed".to_owned())
     }
 
     fn lacks(&self, id: &PlanId) -> Result<Lacks, SlotError> {
@@ -77,12 +80,13 @@ impl Slots {
             let incoming = Incoming::new(&self.place, name, &image, &index)?;
             (incoming, incoming.begin()?)
         };
-        // A slot may be confirmed meanwhile: that must not wait. What is done goes into the file, wherever
-        // somebody who takes the slot puts that.
+        // Scan without the lock, so that confirming a slot does not have to wait. This is safe
+        // because only the open file is written, even if another process takes over the slot and
+        // moves it.
         Ok(Lacks::Pieces(incoming.lacks(&file)?))
     }
 
-    /// Takes in what was fetched, and makes the slot of it.
+    /// Reads the downloaded chunks from `source`, and stages the completed image in the slot.
     pub async fn take(&self, id: &PlanId, source: impl Read) -> Result<String, SlotError> {
         let image = self.image_of(id)?;
         let index = self.index()?;
@@ -100,7 +104,8 @@ impl Slots {
         let (here, ..) = self.all()?;
         let said = self.complete(name, image.sha256.clone(), &here).await;
         if let Err(SlotError::Refused(why)) = &said {
-            // It need not lie here for that, and is not to come again and again either.
+            // Record the refusal so that the image is not downloaded over and over; its data is no
+            // longer needed.
             self.note_unfit(&image, &why.to_string(), clock::wall())?;
             incoming.clear();
         }
@@ -109,7 +114,7 @@ impl Slots {
         Ok(said)
     }
 
-    /// Whether an image is in a slot that may be tried, or runs.
+    /// Returns whether the image is in a slot that is running or may be booted on trial.
     pub fn has(&self, image: &SystemImage) -> Result<bool, SlotError> {
         let (_, standings, records) = self.all()?;
         Ok(standings.iter().zip(&records).any(|((_, standing), record)| {
@@ -118,7 +123,7 @@ impl Slots {
         }))
     }
 
-    /// Whether an image was tried here, and was bad.
+    /// Returns whether the image has failed a trial boot on this machine.
     pub fn was_bad(&self, image: &SystemImage) -> Result<bool, SlotError> {
         let (_, standings, records) = self.all()?;
         let bad = standings.iter().zip(&records).any(|((_, standing), record)| {
@@ -128,7 +133,7 @@ impl Slots {
         Ok(bad || self.place.is_denied(&image.sha256)?)
     }
 
-    /// How much of an image that is under way is there, of a hundred.
+    /// Returns the percentage of a partially downloaded image that is on disk.
     #[must_use]
     pub fn percent(&self, image: &SystemImage) -> Option<u8> {
         Incoming::percent(&self.place, image)
@@ -158,14 +163,15 @@ impl Slots {
         Index::parse(&text).map_err(|error| SlotError::Refused(Refusal::BadIndex(error)))
     }
 
-    /// Writes down that an image does not do here.
+    /// Records that an image cannot be used on this machine.
     fn note_unfit(&self, image: &SystemImage, why: &str, now: Timestamp) -> Result<(), SlotError> {
         let why = why.to_owned();
         let note = Unfit { schema: SCHEMA, image: image.clone(), why, seen: now };
         Ok(state_file::write(&self.unfit(), &note)?)
     }
 
-    /// Refuses an image that did not do here less than a day ago. A note that cannot be read refuses none.
+    /// Refuses an image that was found unusable less than a day ago. An unreadable record is
+    /// ignored.
     fn was_fit(&self, image: &SystemImage, now: Timestamp) -> Result<(), SlotError> {
         let note: Option<Unfit> = state_file::read(&self.unfit(), SCHEMA).unwrap_or_default();
         let Some(Unfit { why, seen, .. }) = note.filter(|note| note.image == *image) else {
@@ -199,11 +205,11 @@ mod tests {
         slots.note_unfit(&image, "the image has no /sbin/init", now).unwrap();
         let said = slots.was_fit(&image, now).unwrap_err().to_string();
         let expected =
-            "the image has no /sbin/init; it is fetched again from 1970-01-02T00:00:00Z on";
+            "the image has no /sbin/init; it will not be downloaded again before 1970-01-02T00:00:00Z";
         assert_eq!(said, expected);
         slots.was_fit(&other, now).unwrap();
         slots.was_fit(&image, now + PAUSE).unwrap();
-        // A clock that was wrong when it was seen holds nothing up.
+        // A record dated in the future, written while the clock was wrong, blocks nothing.
         slots.was_fit(&image, now - PAUSE).unwrap();
         slots.note_unfit(&other, "x", now).unwrap();
         slots.was_fit(&image, now).unwrap();

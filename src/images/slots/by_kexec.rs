@@ -1,6 +1,6 @@
-//! Slots that the running kernel starts (kexec): where GRUB cannot write, on btrfs and on volumes, it could not
-//! take back a choice for one boot. The boot loader knows nothing of such a try, so whatever ends it leads to
-//! what it starts by default.
+//! Trial boots by kexec, for machines where GRUB cannot write (btrfs, LVM) and so could not clear a
+//! one-shot entry. The boot loader does not know about such a trial, so the boot after it always
+//! starts the default entry.
 
 use std::fs;
 
@@ -11,8 +11,8 @@ use lockkeeper_host::{boot, command::Command};
 use super::{Refusal, SlotError, Slots, files::MENU};
 
 impl Slots {
-    /// Loads the slot that was noted to be tried so; `None` when there is none. Where that fails, nothing is
-    /// tried.
+    /// Loads the kernel of the slot that is armed for kexec; returns `None` if no slot is. If
+    /// loading fails, the trial is cancelled.
     pub async fn load(&self) -> Result<Option<String>, SlotError> {
         let Some(name) = self.place.meant_for_kexec(&boot::boot_id()?)? else { return Ok(None) };
         if let Err(error) = self.load_slot(name).await {
@@ -20,7 +20,8 @@ impl Slots {
             return Err(error);
         }
         Ok(Some(format!(
-            "slot {name} is loaded: `systemctl kexec` tries it; what is not confirmed there is left again"
+            "slot {name} is loaded: run `systemctl kexec` to try it; unless it is confirmed there, the machine \
+                returns to the previous system"
         )))
     }
 
@@ -41,7 +42,8 @@ impl Slots {
         Err(Refusal::NothingLoaded.into())
     }
 
-    /// A slot that is loaded is not, and was not to be tried. `image`: only the one with this image.
+    /// Unloads the armed slot's kernel and cancels its trial. If `image` is given, does so only if
+    /// the slot holds that image.
     pub async fn unload(&self, image: Option<&str>) -> Result<(), SlotError> {
         if self.starter()? != Starter::Kexec {
             return Ok(());
@@ -56,13 +58,14 @@ impl Slots {
     }
 }
 
-/// The kernel's command line, as GRUB's entry of a slot has it: later boots have the same.
+/// Returns the kernel command line from the slot's GRUB entry, so that the trial uses the same one
+/// as later boots.
 fn options(menu: &str, name: Name) -> Option<String> {
     let asks = format!("lockkeeper.slot={name}");
     let mut lines = menu.lines().filter_map(|line| line.trim().strip_prefix("linux "));
     let line = lines.find(|line| line.split_whitespace().any(|word| word == asks))?;
     let (_, options) = line.trim().split_once(' ')?;
-    // Words that GRUB would take for more than they are.
+    // Reject quotes, escapes and variables, which GRUB would interpret.
     (!options.contains(['"', '\'', '\\', '$'])).then(|| options.trim().to_owned())
 }
 
@@ -76,7 +79,7 @@ mod tests {
                     \tlinux /.slots/a/current/vmlinuz root=x ro  quiet lockkeeper.slot=a\n}\n\
                     linux /.slots/b/current/vmlinuz root=\"x\" lockkeeper.slot=b\n";
         assert_eq!(options(menu, Name::A).as_deref(), Some("root=x ro  quiet lockkeeper.slot=a"));
-        assert_eq!(options(menu, Name::B), None, "it has a word in quotes");
+        assert_eq!(options(menu, Name::B), None, "quoted arguments are rejected");
         assert_eq!(options("", Name::A), None);
     }
 }

@@ -1,5 +1,6 @@
-//! What a slot gets of the running system's `/etc`: copies, users and groups as one table, and the table
-//! of file systems without its root and the boot loader's.
+//! Carries files from the running system's `/etc` over into a newly staged slot. Most are copied
+//! unchanged; account files are merged with the image's, and `fstab` loses its root and EFI
+//! entries.
 
 use std::{fs, io, path::Path};
 
@@ -17,9 +18,9 @@ use crate::storage::{BASE, tree::Tree};
 
 const FSTAB: &str = "/etc/fstab";
 
-/// Copies what `patterns` name into the layer `upper` of an image.
+/// Copies the files that match `patterns` into `upper`, the image's writable overlay layer.
 pub async fn carry(patterns: &[String], upper: &Path, image: &Tree) -> Result<(), SlotError> {
-    let paths = existing(patterns).map_err(SlotError::io("look for what is carried over"))?;
+    let paths = existing(patterns).map_err(SlotError::io("find the files listed in slots.carry"))?;
     if paths.is_empty() {
         return Ok(());
     }
@@ -32,7 +33,7 @@ pub async fn carry(patterns: &[String], upper: &Path, image: &Tree) -> Result<()
     Ok(())
 }
 
-/// Each path that is there.
+/// Expands `patterns` to the paths that exist. Only the last component may contain `*`.
 fn existing(patterns: &[String]) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for pattern in patterns {
@@ -54,14 +55,14 @@ fn existing(patterns: &[String]) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-/// Some files are more than a copy. Mode and owner stay those of the copy.
+/// Adapts the copy of an account file or of `fstab` to the slot, keeping its mode and owner.
 fn rewrite(path: &str, upper: &Path, image: &Tree) -> Result<(), SlotError> {
     let table = Table::of(path);
     if table.is_none() && path != FSTAB {
         return Ok(());
     }
     let copy = upper.join(path.trim_start_matches('/'));
-    let failed = || SlotError::io(format!("carry {path} over"));
+    let failed = || SlotError::io(format!("copy {path} into the slot"));
     let own = read(&copy).map_err(failed())?;
     let text = match table {
         None => fstab::of_slot(&own, BASE),
@@ -74,12 +75,13 @@ fn rewrite(path: &str, upper: &Path, image: &Tree) -> Result<(), SlotError> {
     fs::write(&copy, text).map_err(failed())
 }
 
-/// The text of a copy, which is to be rewritten: what a link leads to is the running system's.
+/// Reads a copied file that is about to be rewritten. Refuses symlinks, because their target
+/// belongs to the running system.
 fn read(copy: &Path) -> io::Result<String> {
     if fs::symlink_metadata(copy)?.is_file() {
         fs::read_to_string(copy)
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidData, "it is not an ordinary file"))
+        Err(io::Error::new(io::ErrorKind::InvalidData, "it is not a regular file"))
     }
 }
 
@@ -94,6 +96,6 @@ mod tests {
         fs::write(&file, "root\n").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
         assert_eq!(read(&file).unwrap(), "root\n");
-        assert!(read(&link).unwrap_err().to_string().contains("ordinary"));
+        assert!(read(&link).unwrap_err().to_string().contains("not a regular file"));
     }
 }

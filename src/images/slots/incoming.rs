@@ -1,5 +1,6 @@
-//! An image that comes in pieces, into the folder where its slot is made. What a power cut or a bad
-//! network leaves there is taken up again, and not believed: each piece is read and told by its digest.
+//! Assembles an image from downloaded chunks in a slot's staging directory. After a power cut or a
+//! network failure the transfer resumes, but existing data is not trusted: each chunk is read and
+//! checked against its digest.
 
 use std::{
     fs::{self, File},
@@ -18,34 +19,34 @@ use super::{Refusal, SlotError, kernel::ROOM, room::SPARE};
 use crate::storage::{Place, free, image, remove_folder};
 
 const SCHEMA: u32 = 1;
-/// Says which image is under way in a folder.
+/// The file that records which image is being downloaded into a staging directory.
 const NOTE: &str = "arriving.json";
-/// The image.
 const FILE: &str = "image.erofs";
 
-/// What is under way in a folder.
+/// Records which image is being downloaded into a staging directory.
 #[derive(Serialize, Deserialize)]
 struct Note {
     schema: u32,
     image: SystemImage,
 }
 
-/// One image on its way into one slot.
+/// An image that is being downloaded into a slot's staging directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Incoming<'a> {
     place: &'a Place,
     name: Name,
     image: &'a SystemImage,
     index: &'a Index,
-    /// What is to stay free while it comes, in bytes.
+    /// Disk space that must remain free during the download, in bytes.
     spare: u64,
 }
 
 impl<'a> Incoming<'a> {
-    /// The image that comes into a slot. Callers see to it that nobody uses that.
+    /// Creates a handle for downloading `image` into slot `name`. The caller must ensure that the
+    /// slot is not in use.
     ///
     /// # Errors
-    /// When the index is of another image.
+    /// If the size in the chunk index does not match the image.
     pub fn new(
         place: &'a Place,
         name: Name,
@@ -58,21 +59,22 @@ impl<'a> Incoming<'a> {
         Ok(Self { place, name, image, index, spare: SPARE })
     }
 
-    /// Makes the folder, unless this very image is under way in it; makes sure that there is room. Callers
-    /// hold the slots' lock. Answers with the file.
+    /// Creates the staging directory, keeping a partial download of the same image, checks for free
+    /// space, and returns the image file. The caller must hold the slots' lock.
     pub fn begin(&self) -> Result<File, SlotError> {
         let partial = self.place.partial(self.name);
         let kept: &[&str] = if self.is_under_way() { &[FILE, NOTE] } else { &[] };
         let made = self.place.begin_with(self.name, kept);
-        made.map_err(SlotError::io(format!("make {}", partial.display())))?;
+        made.map_err(SlotError::io(format!("create {}", partial.display())))?;
         let note = Note { schema: SCHEMA, image: self.image.clone() };
         state_file::write(&partial.join(NOTE), &note)?;
         let file = self.open_with(true)?;
-        let data = file.metadata().map_err(SlotError::io("see what is there already"))?;
+        let data = file.metadata().map_err(SlotError::io("determine the size of the partial image"))?;
         let there = (data.blocks() * 512).min(self.image.size);
-        // Also what makes a slot of it is to fit: that would be known only after all of it has come.
+        // Include the space for building the initrd, or a shortage would show only after the whole
+        // download.
         let need = self.image.size - there + self.spare.saturating_add(ROOM);
-        let free = free(&partial).map_err(SlotError::io("see how much room there is"))?;
+        let free = free(&partial).map_err(SlotError::io("determine the free disk space"))?;
         if free < need {
             self.clear();
             return Err(Refusal::NoRoomForImage { need, free }.into());
@@ -80,7 +82,8 @@ impl<'a> Incoming<'a> {
         Ok(file)
     }
 
-    /// The file of the image, if that is under way here. Callers hold the slots' lock.
+    /// Opens the image file if a download of this image has begun in this slot. The caller must
+    /// hold the slots' lock.
     pub fn open(&self) -> Result<File, SlotError> {
         if self.is_under_way() {
             return self.open_with(false);
@@ -88,8 +91,8 @@ impl<'a> Incoming<'a> {
         Err(Refusal::NotUnderWay.into())
     }
 
-    /// What must be fetched: the numbers of pieces, in runs without their ends. What the slots' images have
-    /// of it is copied from there.
+    /// Returns the chunks that must be downloaded, as half-open ranges of chunk numbers. Chunks
+    /// that the slots' images already contain are copied from there.
     pub fn lacks(&self, file: &File) -> Result<Vec<(u32, u32)>, SlotError> {
         let mut under_way = self.under_way(file)?;
         under_way.look().map_err(self.failed("read"))?;
@@ -97,21 +100,22 @@ impl<'a> Incoming<'a> {
             let other = self.place.folder(name).join(FILE);
             match if other.is_file() { under_way.take_from(&other) } else { Ok(()) } {
                 Err(error) if is_full(&error) => return Err(self.give_up(file, error)),
-                // It is fetched, then.
-                Err(error) => tracing::warn!("{}: {error}", other.display()),
+                // Not fatal: the chunks that could not be copied are downloaded instead.
+                Err(error) => tracing::warn!("cannot reuse chunks of {}: {error}", other.display()),
                 Ok(()) => {}
             }
         }
         Ok(under_way.lacks())
     }
 
-    /// Takes in what was fetched, until its end, and reads all of it back from the disk. It is the image
-    /// afterwards, as long as the slots' lock is held: that is the answer.
+    /// Writes all chunks from `source` into the image file and verifies the whole file by reading
+    /// it back from disk. Returns the slots' lock: the file is known to be intact only while that
+    /// is held.
     pub fn fill(&self, file: &File, source: impl Read) -> Result<File, SlotError> {
         let mut under_way = self.under_way(file)?;
         let digest = match image::written(file, |complete| under_way.fill(source, complete)) {
             Err(error) if is_full(&error) => return Err(self.give_up(file, error)),
-            digest => digest.map_err(self.failed("fill"))?,
+            digest => digest.map_err(self.failed("write"))?,
         };
         let lock = self.lock()?;
         if !self.is_mine(file) {
@@ -128,12 +132,12 @@ impl<'a> Incoming<'a> {
         Err(Refusal::ChunksDigest { found: digest, expected: self.image.sha256.clone() }.into())
     }
 
-    /// Forgets that the image was under way, once its folder is the slot.
+    /// Removes the download marker after the staging directory has been published as the slot.
     pub fn arrived(&self) -> Result<(), SlotError> {
         Ok(state_file::remove(&self.place.folder(self.name).join(NOTE))?)
     }
 
-    /// How much of it is on the disk, of a hundred.
+    /// Returns the percentage of `image` that is on disk; `None` if it is not being downloaded.
     #[must_use]
     pub fn percent(place: &Place, image: &SystemImage) -> Option<u8> {
         Name::ALL.into_iter().find_map(|name| {
@@ -146,28 +150,30 @@ impl<'a> Incoming<'a> {
         })
     }
 
-    /// Removes all that has come. Callers hold the slots' lock, and have seen that it is theirs.
+    /// Deletes the partial download. The caller must hold the slots' lock and have checked that the
+    /// staging directory still belongs to this download.
     pub fn clear(&self) {
         if let Err(error) = remove_folder(&self.place.partial(self.name)) {
-            tracing::warn!("what is left of an image cannot be removed: {error}");
+            tracing::warn!("cannot remove the partially downloaded image: {error}");
         }
     }
 
-    /// Removes what has come, for want of room, unless the folder is somebody else's by now.
+    /// Deletes the partial download after the disk has filled up, unless another process has taken
+    /// over the staging directory.
     fn give_up(&self, file: &File, cause: io::Error) -> SlotError {
         match self.lock() {
             Ok(_lock) if self.is_mine(file) => self.clear(),
             Ok(_) => {}
-            Err(error) => tracing::warn!("what is left of an image is not removed: {error}"),
+            Err(error) => tracing::warn!("the partially downloaded image was not removed: {error}"),
         }
         SlotError::Refused(Refusal::DiskFull { spare: self.spare, cause })
     }
 
     fn lock(&self) -> Result<File, SlotError> {
-        self.place.lock().map_err(SlotError::io("be the only one who changes slots"))
+        self.place.lock().map_err(SlotError::io("lock the image slots"))
     }
 
-    /// Whether the file still lies where it was opened.
+    /// Returns whether the staging directory's image path still refers to the open `file`.
     fn is_mine(&self, file: &File) -> bool {
         let which = |data: fs::Metadata| (data.dev(), data.ino());
         match (file.metadata(), fs::symlink_metadata(self.path())) {
@@ -191,9 +197,9 @@ impl<'a> Incoming<'a> {
         options.read(true).write(true).create(create).truncate(false).mode(0o600);
         let no_link = i32::try_from(OFlags::NOFOLLOW.bits()).unwrap_or_default();
         let file = options.custom_flags(no_link).open(self.path()).map_err(self.failed("open"))?;
-        // What is read back is to stay as it is.
+        // Lock the file so that no other download changes it after it has been verified.
         let only = flock(&file, FlockOperation::NonBlockingLockExclusive);
-        only.map_err(|error| self.failed("be the only one who fills")(error.into()))?;
+        only.map_err(|error| self.failed("lock")(error.into()))?;
         Ok(file)
     }
 
@@ -207,7 +213,7 @@ impl<'a> Incoming<'a> {
     }
 }
 
-/// Whether there is no room on the disk (any more).
+/// Returns whether `error` means that the disk is full or a quota is exceeded.
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -264,7 +270,7 @@ mod tests {
         let file = case.incoming().begin().unwrap();
         let full = Incoming { spare: u64::MAX / 2, ..case.incoming() };
         let said = full.fill(&file, case.stream.as_slice()).unwrap_err();
-        assert!(said.to_string().starts_with("no room for the image"), "{said}");
+        assert!(said.to_string().starts_with("not enough disk space for the image"), "{said}");
         assert!(!case.place.partial(Name::A).exists());
         let said = full.begin().unwrap_err().to_string();
         assert!(said.contains("MiB are needed for the image"), "{said}");
@@ -274,7 +280,7 @@ mod tests {
         fs::write(other.join(FILE), &case.text).unwrap();
         let file = case.incoming().begin().unwrap();
         let said = full.lacks(&file).unwrap_err();
-        assert!(said.to_string().starts_with("no room for the image"), "{said}");
+        assert!(said.to_string().starts_with("not enough disk space for the image"), "{said}");
         assert!(!case.place.partial(Name::A).exists());
     }
 
@@ -285,7 +291,7 @@ mod tests {
         let mut stream = case.stream.clone();
         stream[4 + 100] ^= 1;
         let said = case.incoming().fill(&file, stream.as_slice()).unwrap_err().to_string();
-        assert!(said.contains("missing, or damaged"), "{said}");
+        assert!(said.contains("missing or damaged"), "{said}");
         assert_eq!(case.incoming().lacks(&file).unwrap(), [(0, 1)]);
     }
 
@@ -293,7 +299,7 @@ mod tests {
     fn what_somebody_else_has_put_there_meanwhile_is_left_alone() {
         let case = Case::new();
         let file = case.incoming().begin().unwrap();
-        // As a staging by hand does.
+        // Simulate a manual `rebootctl slots stage`.
         let partial = case.place.begin(Name::A).unwrap();
         fs::write(partial.join(FILE), "another").unwrap();
         let said = case.incoming().fill(&file, case.stream.as_slice()).unwrap_err();
@@ -314,7 +320,7 @@ mod tests {
         let held = case.place.lock().unwrap();
         assert!(case.incoming().fill(&file, case.stream.as_slice()).is_err());
         drop(held);
-        assert!(case.incoming().open().is_err(), "somebody fills it");
+        assert!(case.incoming().open().is_err(), "the image file is still locked");
         drop(file);
         let file = case.incoming().open().unwrap();
         assert_eq!(case.incoming().lacks(&file).unwrap(), []);

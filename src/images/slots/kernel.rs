@@ -1,5 +1,5 @@
-//! What a slot is started with: the kernel that its image brings, with an initrd made for it on this
-//! machine, or else the machine's own.
+//! Provides the kernel and initrd of a slot that is being staged: the image's kernel with an initrd
+//! built on this machine or, if the image has no kernel, copies of the running system's.
 
 use std::{
     fs, io,
@@ -13,46 +13,49 @@ use rustix::system::uname;
 use super::{Refusal, SlotError, Slots, files, room::room, write::put};
 use crate::storage::{image, tree::Tree};
 
-/// What an initrd has when the machine was made ready before it was made.
+/// lockkeeper's script inside an initrd; present only if the initrd was built after the machine was
+/// adopted.
 const SCRIPT: &str = "scripts/local-bottom/lockkeeper-slot";
-/// Without these, and those of the file systems that slots are entered from, no initrd gets a slot to run.
+/// Kernel modules that an initrd needs to boot a slot, in addition to the drivers of the underlying
+/// file systems.
 const DRIVERS: [&str; 3] = ["loop", "erofs", "overlay"];
-/// Left free while an initrd is made.
+/// Disk space needed to build an initrd, in bytes.
 pub(super) const ROOM: u64 = 512 * 1024 * 1024;
-/// The machine's own initrd may be made for its own kernel's drivers alone.
+/// Overrides the machine's initramfs setting, which may select only the drivers that its own kernel
+/// needs.
 const CHOICE: &str = "MODULES=most\n";
-/// The machine's own programs and hooks, and the image's modules: nothing of the image is run.
+/// Builds an initrd from the machine's programs and hooks and the image's modules, without
+/// executing anything from the image.
 const MAKE: &str = "mount --bind \"$1\" /lib/modules
 mount --bind \"$2\" /boot
 exec mkinitramfs -d \"$3\" -o \"$4\" \"$5\"";
 const CONFIG: &str = "/etc/initramfs-tools";
 
-/// Kernel and initrd as they lie in a slot.
+/// Describes the kernel and initrd that were installed into a slot.
 pub(super) struct Start {
-    /// Release of the kernel.
+    /// The kernel release, as printed by `uname -r`.
     pub release: String,
     /// SHA-256 of the kernel, in hex.
     pub kernel: String,
     /// SHA-256 of the initrd, in hex.
     pub initrd: String,
-    /// It is the image's own kernel.
+    /// Whether the kernel comes from the image rather than from the running system.
     pub own: bool,
 }
 
-/// A kernel in an image.
+/// A kernel found in a mounted image.
 struct Brought {
     release: String,
     kernel: PathBuf,
     config: PathBuf,
 }
 
-/// The release of the running kernel.
 pub(super) fn release() -> String {
     uname().release().to_string_lossy().into_owned()
 }
 
 impl Slots {
-    /// Puts kernel and initrd into a slot that is made.
+    /// Installs a kernel and an initrd into the staging directory `partial`.
     pub(super) async fn start(
         &self,
         tree: &Tree,
@@ -78,7 +81,8 @@ impl Slots {
         Ok(Start { release, kernel, initrd, own: false })
     }
 
-    /// The kernel and the initrd that the running system was started with: they are known to work here.
+    /// Returns the paths of the kernel and initrd that booted the running system, which are known
+    /// to work on this machine.
     fn running(&self, here: &Here, release: &str) -> Result<(PathBuf, PathBuf), SlotError> {
         let (kernel, initrd) = if let Some(name) = here.running {
             let folder = self.place.folder(name);
@@ -95,7 +99,7 @@ impl Slots {
         Ok((kernel, initrd))
     }
 
-    /// The image's kernel, and an initrd for it.
+    /// Copies the image's kernel into the staging directory and builds an initrd for it.
     async fn make(
         &self,
         tree: &Tree,
@@ -106,7 +110,7 @@ impl Slots {
         let (work, initrd) = (partial.join("make"), partial.join("initrd.img"));
         let failed = |what: &str| SlotError::io(format!("{what} {}", work.display()));
         for folder in [work.clone(), work.join("boot"), work.join("tmp")] {
-            fs::create_dir(&folder).map_err(failed("make"))?;
+            fs::create_dir(&folder).map_err(failed("create"))?;
         }
         fs::copy(&config, work.join("boot").join(format!("config-{release}")))
             .map_err(failed("copy the kernel's configuration into"))?;
@@ -136,24 +140,26 @@ impl Slots {
         })
     }
 
-    /// The kinds of those that an initrd mounts before it enters a slot.
+    /// Returns the types of the file systems that the initrd must mount before it can enter the
+    /// slot.
     fn file_systems(&self, partial: &Path) -> Result<[String; 3], SlotError> {
         let kind = |path: &Path| {
             let mount = mounts::holding(&self.layout, path);
-            let failed = SlotError::io(format!("see on which file system {} is", path.display()));
+            let failed = SlotError::io(format!("determine the file system of {}", path.display()));
             mount.map(|mount| mount.kind).map_err(failed)
         };
         Ok([kind(&self.place.own("/"))?, kind(self.place.top())?, kind(partial)?])
     }
 
-    /// GRUB names a volume of LVM in this way, and everything else by its UUID.
+    /// Returns whether the root file system is on LVM. GRUB passes LVM volumes as `/dev/mapper/…`
+    /// and all other devices by UUID.
     fn starts_from_volume(&self) -> bool {
         let line = fs::read_to_string(self.layout.at("proc/cmdline")).unwrap_or_default();
         line.split_whitespace().any(|word| word.starts_with("root=/dev/mapper/"))
     }
 
-    /// The running system's choices for an initrd, with our script among them also in a slot, and with
-    /// every driver that a machine may need.
+    /// Writes an initramfs-tools configuration to `dir`: the running system's, plus lockkeeper's
+    /// scripts (which a running slot lacks) and `MODULES=most`.
     async fn configure(&self, folder: &Path) -> Result<(), SlotError> {
         Command::new("cp").args(["--archive", CONFIG]).arg(folder).output().await?;
         for path in files::IN_INITRD {
@@ -182,7 +188,7 @@ fn has_modules(tree: &Tree, release: &str) -> bool {
     tree.has(&format!("/usr/lib/modules/{release}/modules.dep"))
 }
 
-/// The newest kernel of an image for which it has the modules.
+/// Finds the newest kernel in an image for which the image also has modules.
 fn brought(tree: &Tree) -> Result<Option<Brought>, SlotError> {
     let found = || -> io::Result<Option<Brought>> {
         let releases = tree.names("/usr/lib/modules")?;
@@ -202,10 +208,11 @@ fn brought(tree: &Tree) -> Result<Option<Brought>, SlotError> {
             |kind: &str| tree.real(&place.replace("KIND", kind).replace("RELEASE", &release));
         Ok(Some(Brought { kernel: file("vmlinuz")?, config: file("config")?, release }))
     };
-    found().map_err(SlotError::io("look for the image's kernel"))
+    found().map_err(SlotError::io("find the image's kernel"))
 }
 
-/// How the files of a kernel are called in an image.
+/// Returns the path pattern of a kernel's files in an image, with `KIND` and `RELEASE` as
+/// placeholders.
 fn kernel_of(tree: &Tree, release: &str) -> Option<&'static str> {
     let places = ["/boot/KIND-RELEASE", "/usr/lib/modules/RELEASE/KIND"];
     let has =
@@ -217,12 +224,14 @@ async fn list(initrd: &Path) -> Result<String, SlotError> {
     Ok(Command::new("lsinitramfs").arg(initrd).output().await?)
 }
 
-/// An initrd without the script would start the machine's own system from a slot's entry.
+/// Returns whether an initrd listing contains lockkeeper's script. Without it, a slot's boot entry
+/// would start the base system.
 fn has_script(listed: &str) -> bool {
     listed.lines().any(|line| line == SCRIPT)
 }
 
-/// An initrd that was made here has all that a slot takes, or else its kernel has it built in.
+/// Checks that a newly built initrd contains the slot script and every required module that is not
+/// built into its kernel.
 fn has_all(
     listed: &str,
     release: &str,
@@ -250,7 +259,7 @@ fn has_lvm(listed: &str) -> bool {
     listed.lines().any(|line| line.ends_with("sbin/lvm"))
 }
 
-/// A list of files has a module, compressed or not.
+/// Returns whether a file listing contains the kernel module `driver`, compressed or not.
 fn has_driver(list: &str, driver: &str) -> bool {
     list.lines().any(|line| {
         let name = line.rsplit('/').next().unwrap_or_default();

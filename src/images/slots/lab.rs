@@ -1,4 +1,5 @@
-//! A machine with slots in a folder, for tests: the system's own files, and what its initrd would leave.
+//! A test fixture that simulates a machine with image slots in a temporary directory, including the
+//! files that its initrd would write.
 
 use std::{fs, path::Path};
 
@@ -10,14 +11,14 @@ use lockkeeper_host::{layout::Layout, state_file};
 use super::Slots;
 use crate::storage::{Adopted, Place, image};
 
-/// The machine.
+/// A simulated machine with image slots.
 pub struct Lab {
     dir: tempfile::TempDir,
     layout: Layout,
 }
 
 impl Lab {
-    /// One that is ready for slots, and has none.
+    /// Creates an adopted machine whose slots are both empty.
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("var/lib/lockkeeper-executor");
@@ -35,12 +36,10 @@ impl Lab {
         lab
     }
 
-    /// Where its plans are.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// Its slots.
     pub fn slots(&self) -> Slots {
         Slots::of(self.layout.clone(), Settings::default().slots)
     }
@@ -53,7 +52,7 @@ impl Lab {
         self.dir.path().join("run/lockkeeper-slots/entered")
     }
 
-    /// Puts an image into a slot: this text. Answers with its digest.
+    /// Stages an image whose content is the text `image`, and returns its digest.
     pub fn stage(&self, name: Name, image: &str) -> String {
         let place = self.place();
         let partial = place.begin(name).unwrap();
@@ -77,7 +76,8 @@ impl Lab {
         digest
     }
 
-    /// The machine starts a slot, or its own system; the loader has forgotten what was for one boot.
+    /// Simulates a boot into `slot`, or into the base system for `None`. The boot loader's one-shot
+    /// entry is cleared.
     pub fn boots(&self, slot: Option<Name>) {
         let _ = fs::remove_file(self.entered());
         self.place().choices().set(&[(Choice::Once, "")]).unwrap();
@@ -85,7 +85,7 @@ impl Lab {
             let trail = self.place().folder(name).join("trail");
             fs::write(trail, "begun\nentered\n").unwrap();
             fs::write(self.entered(), format!("{name}\n")).unwrap();
-            // In a slot, the machine's own system is reached by another way.
+            // Inside a slot, the base system is reached through `/run/lockkeeper-slots/base`.
             let base = self.dir.path().join("run/lockkeeper-slots/base");
             if !base.exists() {
                 std::os::unix::fs::symlink(self.dir.path(), base).unwrap();

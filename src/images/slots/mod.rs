@@ -1,4 +1,5 @@
-//! Images in slots: what `rebootctl slots` has root's program do, and the update cycle through it.
+//! Operations on the image slots. They run as root in `lockkeeper-executor slots`, on behalf of
+//! `rebootctl slots` or of the update cycle.
 
 mod adopt;
 pub mod arrive;
@@ -37,30 +38,29 @@ use lockkeeper_systemd::update_link::{self, Whose};
 
 use crate::storage::{Adopted, Place, image};
 
-/// A verb that was not carried out.
+/// An operation on the image slots failed or was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SlotError {
-    /// Nothing was done, for this reason.
+    /// The operation was refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// A file or folder.
+    /// An operation on a file or directory failed.
     #[error("cannot {what}")]
     Io {
-        /// What was to be done.
+        /// The failed action, phrased to follow "cannot".
         what: String,
-        /// Why not.
         source: io::Error,
     },
-    /// A program.
+    /// An external program failed.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// A document of ours.
+    /// One of lockkeeper's state files could not be read or written.
     #[error(transparent)]
     Document(#[from] StateFileError),
-    /// This boot.
+    /// The current boot id could not be read.
     #[error(transparent)]
     Boot(#[from] BootIdError),
-    /// The plans of package updates.
+    /// The files of an update plan could not be read or written.
     #[error(transparent)]
     Package(#[from] PackageError),
 }
@@ -71,7 +71,7 @@ impl SlotError {
     }
 }
 
-/// The slots of this machine.
+/// The two image slots of a machine, with all operations on them.
 #[derive(Debug)]
 pub struct Slots {
     place: Place,
@@ -80,25 +80,27 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Those of the running system.
+    /// Opens the image slots of the running system.
     #[must_use]
     pub fn new(settings: settings::Slots) -> Self {
         Self::of(Layout::system(Path::new(EXECUTOR_STATE)), settings)
     }
 
-    /// Those of a system, by whoever changes nothing: what is configured does not matter then.
+    /// Opens the image slots for inspection only. Uses the default settings, which matter only for
+    /// changes.
     #[must_use]
     pub fn to_look_at(layout: &Layout) -> Self {
         Self::of(layout.clone(), settings::Settings::default().slots)
     }
 
-    /// Those of a system.
+    /// Opens the image slots of the system that `layout` describes.
     #[must_use]
     pub fn of(layout: Layout, settings: settings::Slots) -> Self {
         Self { place: Place::below(layout.root()), layout, settings }
     }
 
-    /// What there is. A machine that was not made ready has two empty slots.
+    /// Returns the status of both slots. A machine that is not set up for slots reports two empty
+    /// ones.
     pub fn look(&self) -> Result<Report, SlotError> {
         let (here, standings, records) = self.all()?;
         let shown = standings.into_iter().zip(records).map(|((name, standing), record)| Shown {
@@ -112,8 +114,9 @@ impl Slots {
         Ok(Report { running: here.running, default: here.default, offered, slots })
     }
 
-    /// Has the boot loader start a slot in the next boot, and in that one only; or notes that a reboot by
-    /// kexec is to, for [`load`](Self::load). Without a name: the one slot that was staged and not tried yet.
+    /// Arms a slot: makes the boot loader start it on the next boot only, or records it for
+    /// [`load_for_kexec`](Self::load_for_kexec) if trials use kexec. Without a name, arms the only
+    /// staged, untried slot.
     pub fn arm(&self, name: Option<Name>, retry: Retry) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         let (here, standings, records) = self.all()?;
@@ -130,10 +133,11 @@ impl Slots {
         self.free_of_trials()?;
         self.forget_plans(&record.image)?;
         self.arm_slot(name, record, &here, self.settings.deadline)?;
-        Ok(format!("the next boot tries slot {name}; what is not confirmed there is left again"))
+        Ok(format!("the next boot tries slot {name}; unless it is confirmed there, the machine returns to the previous system"))
     }
 
-    /// `deadline`: what is not confirmed by then is left.
+    /// Verifies a slot's files and arms it. The machine is reset if the slot is not confirmed
+    /// within `deadline` after it boots.
     fn arm_slot(
         &self,
         name: Name,
@@ -145,11 +149,11 @@ impl Slots {
         self.is_up_to_date()?;
         self.read_back(name, record)?;
         let written = self.place.set_deadline(name, deadline.as_secs());
-        written.map_err(SlotError::io("write down how long the slot has"))?;
+        written.map_err(SlotError::io("write the slot's confirmation deadline"))?;
         let sums = self.place.write_sums(name, record);
-        sums.map_err(SlotError::io("write the sums for GRUB"))?;
+        sums.map_err(SlotError::io("write the checksums for GRUB"))?;
         self.give_to_loader(name, record)?;
-        // Also one that was good once has a timer.
+        // A previously confirmed slot loses its mark, so that the deadline timer applies to it too.
         let starter = self.starter()?;
         self.place.note_try(name, &here.boot, starter)?;
         self.unmark_good(name)?;
@@ -158,13 +162,13 @@ impl Slots {
             self.choose(&[(Choice::Once, &self.entry(name))])?;
         }
         if let Some(other) = here.once.filter(|other| *other != name) {
-            // It was to be tried, and is not.
+            // The other slot was armed but will not boot now, so do not count that as a trial.
             self.forget_unbegun(other)?;
         }
         self.flush()
     }
 
-    /// The slot that runs becomes the default, and its timer is stopped.
+    /// Makes the running slot the default and stops its deadline timer.
     pub fn confirm(&self) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         self.free_of_trials()?;
@@ -172,7 +176,7 @@ impl Slots {
         let name = images::may_confirm(&here).map_err(Refusal::State)?;
         self.keep(name)?;
         self.flush()?;
-        Ok(format!("slot {name} is good, and the default from now on"))
+        Ok(format!("slot {name} is confirmed and is now the default"))
     }
 
     fn keep(&self, name: Name) -> Result<(), SlotError> {
@@ -180,18 +184,19 @@ impl Slots {
         if default != Some(name) {
             self.place.note_default_before(default)?;
         }
-        // That stays, whatever comes of the rest: the choice may be written and not read back.
-        self.place.mark_good(name).map_err(SlotError::io(format!("mark slot {name}")))?;
+        // The mark stays even if a later step fails, because the new default may have been written
+        // although reading it back failed.
+        self.place.mark_good(name).map_err(SlotError::io(format!("mark slot {name} as confirmed")))?;
         self.choose(&[(Choice::Default, &*self.entry(name)), (Choice::Once, "")])?;
-        self.place.stop_timer().map_err(SlotError::io("stop the timer"))?;
+        self.place.stop_timer().map_err(SlotError::io("stop the slot's deadline timer"))?;
         match self.place.found(name)?.record {
             Some(record) => self.forget_offer(&record.image),
             None => Ok(()),
         }
     }
 
-    /// The machine's own system becomes the default again. Also where an `adopt` was cut off that renews
-    /// what an older package has put into place.
+    /// Makes the base system the default again. Also works after an interrupted `adopt` that was
+    /// updating the files of an older package version.
     pub fn leave(&self) -> Result<String, SlotError> {
         let Some(Adopted { saved_entry: own, .. }) = self.place.adopted()? else {
             return Err(Refusal::NotReady.into());
@@ -203,15 +208,15 @@ impl Slots {
         if let Some(name) = once {
             self.forget_unbegun(name)?;
         }
-        Ok("the next boot starts the machine's own system, and so do all others".to_owned())
+        Ok("the machine's own system is the default again, starting with the next boot".to_owned())
     }
 
-    /// Who starts a slot that is tried.
+    /// Returns how slots are booted on trial, as determined when the machine was adopted.
     pub(crate) fn starter(&self) -> Result<Starter, SlotError> {
         Ok(self.place.adopted()?.map(|adopted| adopted.starter).unwrap_or_default())
     }
 
-    /// Whether the machine is ready for slots.
+    /// Returns whether `adopt` has finished setting the machine up for image slots.
     pub fn is_ready(&self) -> Result<bool, SlotError> {
         Ok(self.place.adopted()?.is_some_and(|adopted| adopted.complete))
     }
@@ -221,7 +226,8 @@ impl Slots {
         here.map_err(SlotError::io(format!("read {}", self.place.choices())))
     }
 
-    #[allow(clippy::type_complexity, reason = "they are taken apart at once")]
+    /// Reads the boot state, and the state and record of both slots.
+    #[allow(clippy::type_complexity, reason = "callers destructure the tuple immediately")]
     fn all(&self) -> Result<(Here, [(Name, SlotState); 2], [Option<Record>; 2]), SlotError> {
         let here = self.here()?;
         let [a, b] = Name::ALL;
@@ -230,7 +236,7 @@ impl Slots {
         Ok((here, standings, [in_a.record, in_b.record]))
     }
 
-    /// Whoever changes anything has a machine that is ready, and is alone.
+    /// Takes the exclusive lock for modifying slots. Fails if the machine is not set up for slots.
     fn lock(&self) -> Result<std::fs::File, SlotError> {
         if !self.is_ready()? {
             return Err(Refusal::NotReady.into());
@@ -238,7 +244,8 @@ impl Slots {
         self.alone()
     }
 
-    /// The slot that the next image may be written to. The image of one that was bad is remembered before.
+    /// Selects the slot for the next image. Images in bad slots are added to the deny list first,
+    /// so that their failure is remembered when the slot is overwritten.
     fn vacant(
         &self,
         here: &Here,
@@ -255,19 +262,19 @@ impl Slots {
     }
 
     fn alone(&self) -> Result<std::fs::File, SlotError> {
-        self.place.lock().map_err(SlotError::io("be the only one who changes slots"))
+        self.place.lock().map_err(SlotError::io("lock the image slots"))
     }
 
     fn unmark_good(&self, name: Name) -> Result<(), SlotError> {
         let marked = self.place.unmark_good(name);
-        marked.map_err(SlotError::io(format!("mark slot {name}")))
+        marked.map_err(SlotError::io(format!("mark slot {name} as unconfirmed")))
     }
 
-    /// The next boot is nobody's for updates, and no update has stopped halfway: a slot knows nothing of
-    /// either.
+    /// Fails if the next boot is reserved for an offline update or a package update is unfinished,
+    /// because a system booted from a slot would know about neither.
     fn free_of_updates(&self) -> Result<(), SlotError> {
         let whose = update_link::look(self.layout.root(), self.layout.state());
-        let whose = whose.map_err(SlotError::io("see whether the next boot is for updates"))?;
+        let whose = whose.map_err(SlotError::io("check for a pending offline update"))?;
         if whose != Whose::Nobodys {
             return Err(Refusal::OfflineUpdatePending.into());
         }
@@ -277,7 +284,8 @@ impl Slots {
         Ok(())
     }
 
-    /// What the update cycle tries is its own to arm and to confirm.
+    /// Fails while the update cycle is trying an image: only the cycle may arm or confirm a slot
+    /// then.
     fn free_of_trials(&self) -> Result<(), SlotError> {
         match plans::system_under_way(&self.layout)? {
             None => Ok(()),
@@ -286,7 +294,7 @@ impl Slots {
     }
 
     fn flush(&self) -> Result<(), SlotError> {
-        self.place.flush().map_err(SlotError::io("write all of it to the disk"))
+        self.place.flush().map_err(SlotError::io("flush the image slots to disk"))
     }
 
     fn choose(&self, values: &[(Choice, &str)]) -> Result<(), SlotError> {
@@ -294,7 +302,8 @@ impl Slots {
         chosen.map_err(SlotError::io(format!("write {}", self.place.choices())))
     }
 
-    /// The id of a slot's entry in the loader's menu: for systemd-boot the name of a file.
+    /// Returns the id of a slot's entry in the boot loader's menu; for systemd-boot, this is a file
+    /// name.
     fn entry(&self, name: Name) -> String {
         match self.place.choices() {
             Choices::Grub(_) => name.entry(),
@@ -302,7 +311,7 @@ impl Slots {
         }
     }
 
-    /// What the loader said of a slot is past.
+    /// Clears the boot loader's report that this slot's kernel or initrd is damaged.
     fn undamaged(&self, name: Name, here: &Here) -> Result<(), SlotError> {
         if here.damaged == Some(name) {
             self.choose(&[(Choice::Damaged, "")])?;
@@ -310,7 +319,8 @@ impl Slots {
         Ok(())
     }
 
-    /// What is to be started is what was staged, byte for byte.
+    /// Verifies that the slot's image, kernel and initrd still have the digests recorded at
+    /// staging.
     fn read_back(&self, name: Name, record: &Record) -> Result<(), SlotError> {
         let files = [
             ("image.erofs", &record.image),

@@ -1,4 +1,4 @@
-//! What speaks against slots on a machine.
+//! Checks whether a machine supports image slots, and how trial boots can be started on it.
 
 use std::{fs, io, path::Path};
 
@@ -20,63 +20,65 @@ use lockkeeper_host::{
 use super::files::{FILES, MENU, SAVED_ENTRY, default_of};
 use crate::storage::Place;
 
-/// All of it has to lie in the root file system for now.
+/// Directories that must currently be on the root file system.
 const INSIDE: [&str; 3] = ["/usr", "/var", "/etc"];
-/// Of what GRUB has to read, what `grub-probe` may say.
+/// Supported `grub-probe` results for the directories that GRUB must read (`ext2` includes ext4).
 const FILE_SYSTEMS: [&str; 2] = ["ext2", "btrfs"];
 const ABSTRACTIONS: [&str; 2] = ["", "lvm"];
-/// Where GRUB's variables are. It writes them only on such a file system, with nothing in between.
+/// The directory of GRUB's environment block.
 const VARIABLES: &str = "/boot/grub";
+/// The only `grub-probe` result (file system, abstraction) with which GRUB can write its
+/// environment block at boot.
 const WRITTEN: (&str, &str) = ("ext2", "");
 const PROGRAMS: [&str; 3] = ["/usr/sbin/update-initramfs", "/usr/bin/lsinitramfs", "/usr/bin/cp"];
 const PROGRAMS_OF_GRUB: [&str; 2] = ["/usr/sbin/update-grub", "/usr/sbin/grub-probe"];
 
-/// Why a machine cannot have slots. `Display` includes the cause.
+/// A reason why a machine cannot be set up for image slots. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Obstacle {
     #[error("it is a container ({0})")]
     Container(String),
-    #[error("Secure Boot is on, with which slots are not tried yet")]
+    #[error("Secure Boot is enabled, which slots do not support yet")]
     SecureBoot,
     #[error("{0}")]
     Firmware(LoaderError),
-    #[error("{0} is not there")]
+    #[error("{0} is not installed")]
     NoProgram(&'static str),
-    #[error("{0} is a file system of its own")]
+    #[error("{0} is on a separate file system")]
     SeparateFileSystem(&'static str),
-    #[error("{0} is a file system of its own, and not in /etc/fstab")]
+    #[error("{0} is a separate file system, but is not in /etc/fstab")]
     NotInFstab(&'static str),
-    #[error("{0} is in /etc/fstab, and not mounted")]
+    #[error("{0} is in /etc/fstab, but is not mounted")]
     NotMounted(&'static str),
-    #[error("systemd-boot has not said which partition is its own")]
+    #[error("systemd-boot did not report which partition it was loaded from")]
     NoPartition,
-    #[error("{0} has started it, neither GRUB nor systemd-boot")]
+    #[error("it was booted by {0}, not by GRUB or systemd-boot")]
     OtherLoader(String),
-    #[error("GRUB's module {0} is not there: grub-install puts it there")]
+    #[error("the GRUB module {0} is missing: run grub-install")]
     NoModule(String),
     #[error("{MENU} cannot be read: {0}")]
     MenuUnreadable(io::Error),
     #[error("GRUB's default entry is neither the first one nor the saved one")]
     OtherDefault,
-    #[error("{0} is not ours")]
+    #[error("{0} exists but was not written by lockkeeper")]
     ForeignFile(&'static str),
     #[error("{path} is neither on ext4 nor on btrfs (grub-probe: {kind:?})")]
     FileSystem { path: &'static str, kind: String },
-    #[error("{path} is neither on a partition nor on a volume of LVM (grub-probe: {kind:?})")]
+    #[error("{path} is neither on a partition nor on an LVM volume (grub-probe: {kind:?})")]
     Device { path: &'static str, kind: String },
     #[error("{0}")]
     Probe(CommandError),
     #[error(
-        "GRUB writes nothing where its variables are, and slots are not to be tried by kexec: {0}"
+        "GRUB cannot write to its environment block, and slots cannot be tried by kexec either: {0}"
     )]
     NoKexec(kexec::Obstacle),
 }
 
-/// Who can start slots on a machine.
+/// Determines how slots can be booted on trial on this machine.
 ///
 /// # Errors
-/// With each obstacle.
+/// Returns all obstacles if the machine does not support image slots.
 pub(super) async fn starter(layout: &Layout) -> Result<Starter, Vec<Obstacle>> {
     let mut against = Vec::new();
     if let Some(kind) = boot::container() {
@@ -92,7 +94,8 @@ pub(super) async fn starter(layout: &Layout) -> Result<Starter, Vec<Obstacle>> {
     }
     against.extend(not_as_in_table(layout));
     if let Choices::SystemdBoot(_) = Place::below(layout.root()).choices() {
-        // It reads its own partition only, so it does not matter to it what the root lies on.
+        // systemd-boot reads only its own partition, so the root's file system and device do not
+        // matter.
         if boot_loader::partition(layout).is_none() {
             against.push(Obstacle::NoPartition);
         }
@@ -126,7 +129,8 @@ pub(super) async fn starter(layout: &Layout) -> Result<Starter, Vec<Obstacle>> {
     if against.is_empty() { Ok(starter) } else { Err(against) }
 }
 
-/// The kind of a folder's file system, and what lies between it and the disk, in GRUB's words.
+/// Returns the file system type of `path` and the abstraction below it (such as LVM), as reported
+/// by `grub-probe`.
 async fn probe(path: &str) -> Result<(String, String), CommandError> {
     let ask = async |target| -> Result<String, CommandError> {
         let said = Command::new("grub-probe").args(["--target", target, path]).output().await?;
@@ -148,8 +152,8 @@ fn of_firmware(layout: &Layout) -> Option<Obstacle> {
     }
 }
 
-/// The initrd finds the slots' own file systems by the machine's table: that has to have those that are mounted,
-/// and no others.
+/// Checks that `/etc/fstab` lists exactly the slot file systems that are mounted, because the
+/// initrd finds them through it.
 fn not_as_in_table(layout: &Layout) -> Vec<Obstacle> {
     let table = fs::read_to_string(layout.at("etc/fstab")).unwrap_or_default();
     let why = |place: &'static str| {
@@ -164,13 +168,13 @@ fn not_as_in_table(layout: &Layout) -> Vec<Obstacle> {
     OF_SLOTS.into_iter().filter_map(why).collect()
 }
 
-/// What can be read of GRUB and its menu.
+/// Checks GRUB's installation and menu.
 fn of_grub(layout: &Layout) -> Vec<Obstacle> {
     let mut against = Vec::new();
     if let Some(loader) = boot_loader::other_than_grub(layout) {
         against.push(Obstacle::OtherLoader(loader));
     }
-    // GRUB's module that tells a damaged file, where `grub-install` puts it.
+    // GRUB needs `hashsum.mod` to detect a damaged kernel or initrd; `grub-install` puts it here.
     let platform = if boot_loader::is_uefi(layout) { "x86_64-efi" } else { "i386-pc" };
     let module = format!("/boot/grub/{platform}/hashsum.mod");
     if !layout.at(&module).exists() {
@@ -209,14 +213,14 @@ mod tests {
         fs::write(layout.at("proc/self/mountinfo"), mounts).unwrap();
         assert_eq!(
             texts(not_as_in_table(&layout)),
-            ["/.slots/a is a file system of its own, and not in /etc/fstab"]
+            ["/.slots/a is a separate file system, but is not in /etc/fstab"]
         );
         fs::write(layout.at("etc/fstab"), "/dev/sda2 /.slots/a ext4 defaults 0 2\n").unwrap();
         assert_eq!(texts(not_as_in_table(&layout)), [""; 0]);
         fs::write(layout.at("proc/self/mountinfo"), "").unwrap();
         assert_eq!(
             texts(not_as_in_table(&layout)),
-            ["/.slots/a is in /etc/fstab, and not mounted"]
+            ["/.slots/a is in /etc/fstab, but is not mounted"]
         );
     }
 
@@ -235,13 +239,13 @@ mod tests {
         assert_eq!(all(), [""; 0]);
         let variable = "sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
         write(variable, &[6, 0, 0, 0, 0]);
-        let [why] = &all()[..] else { panic!("the other GRUB is not there") };
+        let [why] = &all()[..] else { panic!("expected only the missing EFI module") };
         assert!(why.contains("x86_64-efi/hashsum.mod"), "{why}");
         write("boot/grub/x86_64-efi/hashsum.mod", b"");
         assert_eq!(all(), [""; 0]);
         write(variable, &[6, 0, 0, 0, 1]);
         assert_eq!(all(), [Obstacle::SecureBoot.to_string()]);
         write(FILES[2].1, b"exec tail -n +3 $0\n");
-        assert!(all()[1].ends_with("is not ours"));
+        assert!(all()[1].ends_with("was not written by lockkeeper"));
     }
 }

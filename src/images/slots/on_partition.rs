@@ -1,5 +1,5 @@
-//! Slots that systemd-boot starts. It reads nothing but its own partition, so the kernel and the initrd of a slot
-//! that is to be tried are copied there, with an entry for them.
+//! Boots image slots with systemd-boot. It reads only its own partition, so arming a slot copies
+//! the kernel and initrd there and adds a boot entry for them.
 
 use std::{
     fs::{self, File},
@@ -18,15 +18,15 @@ use rustix::{
 use super::{Refusal, SlotError, Slots};
 use crate::storage::image;
 
-/// Ours on the partition.
+/// lockkeeper's directory on systemd-boot's partition.
 const FOLDER: &str = "lockkeeper";
 const ENTRIES: &str = "loader/entries";
-/// Behind all keys that distributions give their own entries: none of ours is ever the first.
+/// Sorts after the keys that distributions use, so that a slot's entry is never first in the menu.
 const KEY: &str = "zz-lockkeeper";
-/// Left free for what the distribution changes there.
+/// Space on the boot partition that is left free for the distribution's own updates, in bytes.
 const SPARE: u64 = 8 * 1024 * 1024;
 
-/// systemd-boot's partition, mounted for us alone as long as this is there.
+/// A temporary mount of systemd-boot's partition, unmounted on drop.
 struct Partition(PathBuf);
 
 impl Partition {
@@ -55,7 +55,8 @@ impl Slots {
         Ok(Partition(place))
     }
 
-    /// Has systemd-boot find a slot. With GRUB there is nothing to do: it reads the slot itself.
+    /// Copies a slot's kernel and initrd to systemd-boot's partition and adds a boot entry. Does
+    /// nothing with GRUB, which reads the slot directly.
     pub(super) fn give_to_loader(&self, name: Name, record: &Record) -> Result<(), SlotError> {
         let Choices::SystemdBoot(_) = self.place.choices() else { return Ok(()) };
         let partition = self.partition()?;
@@ -68,7 +69,7 @@ impl Slots {
             needed += super::kernel::length(&slot.join(file))?;
         }
         let free = statvfs(&partition.0).map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
-        let free = free.map_err(|error| failed("look at")(error.into()))?;
+        let free = free.map_err(|error| failed("check the free space on")(error.into()))?;
         if free < needed {
             return Err(Refusal::PartitionFull { slot: name, need: needed, free }.into());
         }
@@ -96,7 +97,7 @@ impl Slots {
         partition.flush().map_err(failed("write to"))
     }
 
-    /// Takes all of that away again.
+    /// Removes the slots' kernels, initrds and boot entries from systemd-boot's partition.
     pub(super) fn take_from_loader(&self) -> Result<(), SlotError> {
         let Choices::SystemdBoot(_) = self.place.choices() else { return Ok(()) };
         let partition = self.partition()?;
@@ -111,7 +112,7 @@ impl Slots {
     }
 }
 
-/// A file or a folder, if it is there.
+/// Removes a file or a directory tree, if it exists.
 fn remove(path: &std::path::Path) -> io::Result<()> {
     let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match removed {
@@ -120,7 +121,8 @@ fn remove(path: &std::path::Path) -> io::Result<()> {
     }
 }
 
-/// What the running kernel was started with, but for what belongs to that start alone.
+/// Returns the running kernel's command line without the options that are specific to its boot
+/// entry.
 fn options(started: &str) -> String {
     let others = ["initrd=", "BOOT_IMAGE=", "panic=", "lockkeeper."];
     let is_kept = |word: &&str| !others.iter().any(|other| word.starts_with(other));

@@ -1,4 +1,4 @@
-//! Why an operation on slots or images is refused.
+//! The reasons for refusing an operation on image slots, with their messages for administrators.
 
 use std::{io, path::PathBuf};
 
@@ -6,138 +6,138 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     channel::DocumentError,
     images::{Name, SlotRefusal, accounts::AccountConflict},
-    packages::plan::PlanId,
+    packages::plan::PlanId, text,
 };
 
 use super::{files::MENU, obstacles::Obstacle};
 
 const MIB: u64 = 1024 * 1024;
 
-/// A refused operation. Sizes are in bytes. `Display` includes the cause.
+/// Why an operation on image slots was refused. Sizes are in bytes. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Refusal {
-    #[error("this machine is not ready for slots: rebootctl slots adopt")]
+    #[error("this machine is not ready for slots: run `rebootctl slots adopt`")]
     NotReady,
     #[error("this machine is not ready for slots, so there is nothing to undo")]
     NothingToAbandon,
     #[error("this machine cannot have slots: {}", list(.0))]
     Unsuitable(Vec<Obstacle>),
-    #[error("the machine runs slot {0}: adopt is for its own system")]
+    #[error("the machine is running slot {0}: run `rebootctl slots adopt` in the machine's own system")]
     AdoptInSlot(Name),
-    #[error("GRUB's menu does not have what it should: see rebootctl slots abandon")]
+    #[error("the regenerated GRUB menu lacks the slot entries or the saved default; `rebootctl slots abandon` reverts the changes")]
     MenuIncomplete,
-    #[error("{} is in another file system than it was: mount its own, or run rebootctl slots adopt again, in \
-         the machine's own system", .0.display())]
+    #[error("{} is on a different file system than before: mount the original one, or run `rebootctl slots adopt \
+        --yes` again in the machine's own system", .0.display())]
     Moved(PathBuf),
     #[error(
-        "{0} is not what the package has: run rebootctl slots adopt again, in the machine's own system"
+        "{0} differs from the packaged version: run `rebootctl slots adopt --yes` again in the machine's own system"
     )]
     Outdated(&'static str),
     #[error(transparent)]
     State(SlotRefusal),
-    #[error("say which slot: not exactly one is staged and untried")]
+    #[error("specify a slot: either none or both are staged and untried")]
     WhichSlot,
-    #[error("not exactly one such slot is staged and untried")]
+    #[error("cannot offer a slot: exactly one matching slot must be staged and untried")]
     NothingToOffer,
-    #[error("the next boot is for updates (/system-update): reboot before")]
+    #[error("an offline update is pending for the next boot (/system-update): reboot first")]
     OfflineUpdatePending,
-    #[error("an update has begun, and not ended")]
+    #[error("a package update has started and has not finished")]
     UpdateUnderWay,
-    #[error("the update cycle tries plan {}: see rebootctl status", .0.short())]
+    #[error("the update cycle is trying the image of plan {}: see `rebootctl status`", .0.short())]
     TrialUnderWay(PlanId),
-    #[error("the slot that runs is not confirmed yet")]
+    #[error("the running slot is not confirmed yet")]
     Unconfirmed,
-    #[error("{} is not what was staged", .0.display())]
+    #[error("{} has changed since it was staged", .0.display())]
     FileChanged(PathBuf),
-    #[error("{file} of slot {slot} is not what was staged")]
+    #[error("{file} of slot {slot} has changed since it was staged")]
     CopyChanged { file: &'static str, slot: Name },
-    #[error("this image was tried, and was bad; --again stages it all the same")]
+    #[error("this image failed an earlier trial boot; pass --again to stage it anyway")]
     Denied,
-    #[error("this image was tried here, and was bad")]
+    #[error("this image failed an earlier trial boot on this machine")]
     FailedHere,
-    #[error("{reason}; it is fetched again from {until} on")]
+    #[error("{reason}; it will not be downloaded again before {}", text::utc(*until))]
     RecentlyUnfit { reason: String, until: Timestamp },
-    #[error("the plan is none of an image")]
+    #[error("the plan does not contain an image")]
     NotAnImagePlan,
     #[error("{0}")]
     BadIndex(DocumentError),
-    #[error("the index is of {index} bytes, the image of {image}")]
+    #[error("the chunk index describes {index} bytes, but the image has {image}")]
     IndexSize { index: u64, image: u64 },
-    #[error("the image is not under way (any more): stage it again")]
+    #[error("no download of this image is in progress: stage it again")]
     NotUnderWay,
-    #[error("another image was staged meanwhile: stage it again")]
+    #[error("another image was staged during the download: stage this one again")]
     OtherImageStaged,
-    #[error("another slot is free by now: stage it again")]
+    #[error("the free slot changed during the download: stage the image again")]
     OtherSlotFree,
-    #[error("pieces of the image are missing, or damaged on the disk")]
+    #[error("chunks of the image are missing or damaged on disk")]
     ChunksMissing,
-    #[error("the pieces make an image with the SHA-256 {found}, not {expected}")]
+    #[error("the assembled image has the SHA-256 {found}, not {expected}")]
     ChunksDigest { found: String, expected: String },
     #[error("{} has the SHA-256 {found}, not {expected}", file.display())]
     FileDigest { file: PathBuf, found: String, expected: String },
-    #[error("{} MiB are needed for the image, and {} MiB free", need / MIB, free / MIB)]
+    #[error("{} MiB are needed for the image, but only {} MiB are free", need / MIB, free / MIB)]
     NoRoomForImage { need: u64, free: u64 },
-    #[error("{} MiB are needed for a slot, and {} MiB free", need / MIB, free / MIB)]
+    #[error("{} MiB are needed for a slot, but only {} MiB are free", need / MIB, free / MIB)]
     NoRoomForSlot { need: u64, free: u64 },
-    #[error("no room for the image and {} MiB beside it: {cause}", spare / MIB)]
+    #[error("not enough disk space for the image plus a reserve of {} MiB: {cause}", spare / MIB)]
     DiskFull { spare: u64, cause: io::Error },
     #[error("the image has no {0}")]
     ImageLacks(&'static str),
-    #[error("{path} does not fit: {conflict}")]
+    #[error("cannot merge {path} with the image's: {conflict}")]
     Accounts { path: String, conflict: AccountConflict },
     #[error(
-        "the image has neither a kernel with its modules nor modules for {running}, the kernel that runs here"
+        "the image has neither a kernel with its modules nor modules for the running kernel {running}"
     )]
     NoKernel { running: String },
-    #[error("{} of the running kernel is not there: reboot before", .0.display())]
+    #[error("{} of the running kernel is missing: reboot first", .0.display())]
     KernelFileGone(PathBuf),
-    #[error("{} knows nothing of slots: update-initramfs -u", .0.display())]
+    #[error("{} was built without support for slots: run `update-initramfs -u`", .0.display())]
     InitrdWithoutSlots(PathBuf),
     #[error(
-        "the initrd for the image's kernel has no lvm, which finds this machine's root: install lvm2 in the \
-         system that runs"
+        "the initrd for the image's kernel has no lvm, which is needed to find this machine's root file \
+            system: install lvm2 in the running system"
     )]
     InitrdWithoutLvm,
     #[error("the initrd for the image's kernel {release} has no {what}")]
     InitrdLacks { release: String, what: String },
-    #[error("systemd-boot has not said which partition is its own")]
+    #[error("systemd-boot did not report which partition it was loaded from")]
     NoPartition,
-    #[error("systemd-boot's partition has {} MiB left, and slot {slot} takes {}", free / MIB, need / MIB)]
+    #[error("systemd-boot's partition has {} MiB free, but slot {slot} needs {} MiB", free / MIB, need / MIB)]
     PartitionFull { slot: Name, need: u64, free: u64 },
     #[error(
-        "the machine's own system is not the first in systemd-boot's menu: its entries have no sort-key"
+        "the machine's own system would not be first in systemd-boot's menu, because its entries have no sort-key"
     )]
     NotFirstInMenu,
-    #[error("{MENU} has no plain entry for slot {0}")]
+    #[error("{MENU} has no entry for slot {0}, or the entry uses quotes or variables")]
     NoMenuEntry(Name),
-    #[error("kexec has loaded nothing")]
+    #[error("kexec reported success, but no kernel is loaded")]
     NothingLoaded,
-    #[error("its image is in no slot")]
+    #[error("the plan's image is not in any slot")]
     NotInSlot,
-    #[error("slot {slot}, where its image is, is {state}")]
+    #[error("the image cannot be tried: the state of its slot {slot} is {state}")]
     NotTriable { slot: Name, state: &'static str },
-    #[error("slot {0} is tried in the next boot: rebootctl slots leave")]
+    #[error("slot {0} is already armed for the next boot; `rebootctl slots leave` cancels that")]
     OtherSlotArmed(Name),
     #[error(
-        "the slot that runs was staged by an earlier version: rebootctl slots leave, reboot, and stage it \
-         again before"
+        "the running slot was staged by an earlier version of lockkeeper: first run `rebootctl slots leave`, \
+            reboot, and stage it again"
     )]
     StagedByOlderVersion,
-    #[error("another system runs")]
+    #[error("the image is not the running system")]
     NotRunning,
     #[error("plan {} was tried already; to try it again, stage it again", .0.short())]
     AlreadyTried(PlanId),
-    #[error("nobody leaves it to the update cycle any more (rebootctl slots offer)")]
+    #[error("the image is no longer offered to the update cycle (rebootctl slots offer)")]
     NotOffered,
     #[error(
-        "kexec-tools makes each reboot one without the boot loader, which knows the slots (LOAD_KEXEC in \
-         /etc/default/kexec)"
+        "kexec-tools turns every reboot into a kexec, which bypasses the boot loader that starts the slots \
+            (LOAD_KEXEC in /etc/default/kexec)"
     )]
     KexecTakesReboots,
-    #[error("slot {slot} is {state}, so packages are left as they are (rebootctl slots)")]
+    #[error("slot {slot} is {state}, so no packages are changed during its trial (see `rebootctl slots`)")]
     PackagesDuringTrial { slot: Name, state: &'static str },
-    #[error("slot {slot} is {state}: an image is tried (rebootctl slots)")]
+    #[error("slot {slot} is {state}: an image trial is in progress (see `rebootctl slots`)")]
     RebootDuringTrial { slot: Name, state: &'static str },
 }
 

@@ -1,5 +1,5 @@
-//! An image into the slot that is free: verified on its way in and out of the disk, given what carries
-//! over, and published by one rename.
+//! Stages an image in the free slot: copies and verifies it, adds the files carried over from the
+//! running system and a kernel, and publishes the slot with an atomic rename.
 
 use std::{fs, path::Path};
 
@@ -13,11 +13,11 @@ use super::{
 };
 use crate::storage::{image, tree::Tree};
 
-/// Without these no image is a system for a slot.
+/// Files that an image must contain to be bootable from a slot.
 const NEEDED: [&str; 3] = ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
 
 impl Slots {
-    /// Stages an EROFS file with this SHA-256 (hex).
+    /// Stages the EROFS image `file`, which must have the digest `sha256` (hex).
     pub async fn stage(
         &self,
         file: &Path,
@@ -36,7 +36,7 @@ impl Slots {
         room(&self.place.home(name), length(file)?)?;
         let failed =
             |what: &str| SlotError::io(format!("{what} {}", self.place.partial(name).display()));
-        let partial = self.place.begin(name).map_err(failed("make"))?;
+        let partial = self.place.begin(name).map_err(failed("create"))?;
         let copied = image::copy(file, &partial.join("image.erofs"));
         let digest = copied.map_err(SlotError::io(format!("copy {}", file.display())))?;
         if digest != sha256 {
@@ -48,7 +48,8 @@ impl Slots {
         self.complete(name, digest, &here).await
     }
 
-    /// Makes a slot of the image that lies in its partial folder, and was read back from there.
+    /// Completes and publishes a slot whose image is already in the staging directory and has been
+    /// verified.
     pub(super) async fn complete(
         &self,
         name: Name,
@@ -80,15 +81,15 @@ impl Slots {
         Ok(format!("version {version} is staged in slot {name}, with {whose} {kernel_release}"))
     }
 
-    /// Looks whether there is a system for this machine in the image, carries over into it what is to be,
-    /// and gives it a kernel. Answers with its version as well.
+    /// Mounts the image, validates it, and adds the carried-over files and a kernel to the staging
+    /// directory. Returns the image's version and the kernel.
     async fn furnish(&self, partial: &Path, here: &Here) -> Result<(String, Start), SlotError> {
         let place = partial.join("look");
-        fs::create_dir(&place).map_err(SlotError::io("make a folder to look into the image"))?;
+        fs::create_dir(&place).map_err(SlotError::io("create a mount point for the image"))?;
         let tree = Tree::mount(&partial.join("image.erofs"), &place).await?;
         let done = self.fill(&tree, partial, here).await;
         tree.unmount().await?;
-        fs::remove_dir(&place).map_err(SlotError::io("remove a folder"))?;
+        fs::remove_dir(&place).map_err(SlotError::io("remove the image's mount point"))?;
         done
     }
 
@@ -104,6 +105,7 @@ impl Slots {
     }
 }
 
+/// Checks that the image contains the required files, and returns its version.
 fn fits(tree: &Tree) -> Result<String, SlotError> {
     let missing = NEEDED.into_iter().find(|path| !tree.has(path));
     if let Some(path) = missing {

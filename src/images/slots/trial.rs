@@ -1,5 +1,5 @@
-//! Images in the update cycle. Each of these verbs may be given again: power may have failed after any
-//! line of it.
+//! The slot operations that the update cycle uses to try, confirm and roll back an image. Each can
+//! safely be repeated, because power may fail at any point.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
@@ -10,21 +10,20 @@ use lockkeeper_packages::plans::{self, Way};
 
 use super::{Refusal, SlotError, Slots};
 
-/// A slot that an image lies in.
+/// The slot that holds a given image, and that slot's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Which.
     pub name: Name,
-    /// What it is worth.
     pub standing: SlotState,
-    /// It is what the machine runs.
+    /// Whether the machine is running from this slot.
     pub runs: bool,
-    /// Its last try was begun by its initrd.
+    /// Whether the initrd started to boot this slot in its last trial.
     pub begun: bool,
 }
 
 impl Held {
-    /// May the cycle have the next boot try it? One that was bad is for people to judge.
+    /// Returns whether the update cycle may boot this slot on trial. Only an administrator may
+    /// retry a bad slot.
     fn may_be_tried(&self) -> bool {
         !self.runs
             && matches!(self.standing, SlotState::Staged | SlotState::Armed | SlotState::Good)
@@ -32,7 +31,8 @@ impl Held {
 }
 
 impl Slots {
-    /// The slot that an image lies in; of two, the one that says more of it.
+    /// Finds the slot that holds `image`. If both do, prefers the running one, then an armed one,
+    /// then a staged one.
     pub fn held(&self, image: &str) -> Result<Option<Held>, SlotError> {
         Ok(self.with_record(image)?.map(|(held, _)| held))
     }
@@ -43,7 +43,7 @@ impl Slots {
         for ((name, standing), record) in standings.into_iter().zip(records) {
             let Some(record) = record.filter(|record| record.image == image) else { continue };
             let slot = self.place.found(name)?;
-            // That of a good one is from before it was.
+            // The initrd log of a confirmed slot dates from before the confirmation, so ignore it.
             let begun = !slot.good && !slot.trail.is_empty();
             let runs = here.running == Some(name);
             found.push((Held { name, standing, runs, begun }, record));
@@ -57,7 +57,8 @@ impl Slots {
         Ok(found.into_iter().next())
     }
 
-    /// Why the cycle cannot have an image tried, as far as can be seen without a change.
+    /// Returns the reason why the update cycle cannot boot `image` on trial, if any. Changes
+    /// nothing.
     pub fn against(&self, image: &str) -> Result<Option<Refusal>, SlotError> {
         if !self.is_ready()? {
             return Ok(Some(Refusal::NotReady));
@@ -82,22 +83,23 @@ impl Slots {
         }
     }
 
-    /// Whoever changes slots by hand is waited for.
+    /// Takes the slots' lock, waiting for a manual `rebootctl slots` command to finish.
     fn wait(&self) -> Result<std::fs::File, SlotError> {
-        self.place.wait_for_lock().map_err(SlotError::io("be the only one who changes slots"))
+        self.place.wait_for_lock().map_err(SlotError::io("lock the image slots"))
     }
 
-    /// Is what we remember here the machine's, so that the system in another slot knows of it?
+    /// Returns whether the executor's state directory is the base system's, so that a system booted
+    /// from another slot sees the same state.
     fn remembers_for_all(&self) -> Result<bool, SlotError> {
         let own = self.place.own(EXECUTOR_STATE);
         let look = |path: &Path| {
             let found = fs::metadata(path).map(|data| (data.dev(), data.ino()));
-            found.map_err(SlotError::io(format!("look at {}", path.display())))
+            found.map_err(SlotError::io(format!("inspect {}", path.display())))
         };
         Ok(look(self.layout.state())? == look(&own)?)
     }
 
-    /// The slot that the next boot tries, or that runs unconfirmed, with the word for its state.
+    /// Returns the slot that is armed or running unconfirmed, with the name of its state.
     pub(crate) fn on_trial(&self) -> Result<Option<(Name, &'static str)>, SlotError> {
         if self.place.adopted()?.is_none() {
             return Ok(None);
@@ -110,8 +112,8 @@ impl Slots {
         Ok(found.map(|(name, standing)| (*name, standing.word())))
     }
 
-    /// Leaves a slot to the update cycle, which tries it as it installs updates. Without a name: the one
-    /// slot that was staged and not tried yet.
+    /// Offers a slot to the update cycle, which then tries it like any other update. Without a
+    /// name, offers the only staged, untried slot.
     pub fn offer(&self, name: Option<Name>) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         self.free_of_trials()?;
@@ -128,20 +130,20 @@ impl Slots {
         self.place.offer(Some(&record.image))?;
         self.flush()?;
         Ok(format!(
-            "version {} in slot {name} is left to the update cycle, as soon as it checks: rebootctl check",
+            "version {} in slot {name} is offered to the update cycle and will be picked up by the next check (rebootctl check)",
             record.version
         ))
     }
 
-    /// Takes back what was left to the update cycle.
+    /// Withdraws the image that was offered to the update cycle.
     pub fn withdraw(&self) -> Result<String, SlotError> {
         let _lock = self.lock()?;
         self.free_of_trials()?;
         self.place.offer(None)?;
-        Ok("nothing is left to the update cycle".to_owned())
+        Ok("no image is offered to the update cycle now".to_owned())
     }
 
-    /// What is left to the update cycle, and was not tried yet.
+    /// Returns the slot that is offered to the update cycle and has not been tried yet.
     pub fn offered(&self) -> Result<Option<(Name, Record)>, SlotError> {
         let Some(image) = self.place.offered()? else { return Ok(None) };
         let found = self.with_record(&image)?.filter(|(held, _)| {
@@ -150,12 +152,13 @@ impl Slots {
         Ok(found.map(|(held, record)| (held.name, record)))
     }
 
-    /// Whether somebody has left this image to the update cycle.
+    /// Returns whether an administrator has offered `image` to the update cycle.
     pub fn is_offered(&self, image: &str) -> Result<bool, SlotError> {
         Ok(self.place.offered()?.as_deref() == Some(image))
     }
 
-    /// Has the next boot try an image. `more`: so long, beyond what a boot has, its health is looked at.
+    /// Arms the slot that holds `image`. `verify_time` is added to the slot's deadline to allow for
+    /// the health checks after the boot.
     pub(crate) fn try_image(&self, image: &str, more: Duration) -> Result<String, SlotError> {
         let _lock = self.wait()?;
         if let Some(why) = self.against(image)? {
@@ -166,7 +169,8 @@ impl Slots {
         Ok(format!("the next boot tries slot {}", held.name))
     }
 
-    /// No boot tries an image any more. A try that no initrd has begun was none.
+    /// Disarms the slot that holds `image`. A trial that the initrd never started does not count as
+    /// an attempt.
     pub fn take_back(&self, image: &str) -> Result<String, SlotError> {
         if self.place.adopted()?.is_none() {
             return Ok("there are no slots".to_owned());
@@ -179,10 +183,11 @@ impl Slots {
         {
             self.forget_unbegun(held.name)?;
         }
-        Ok("the next boot is an ordinary one".to_owned())
+        Ok("the trial boot is cancelled".to_owned())
     }
 
-    /// Forgets the try of a slot that was armed and not started. The loader was told before not to.
+    /// Clears the trial record of a slot that was armed but never booted. The caller must have
+    /// disarmed the boot loader first.
     pub(super) fn forget_unbegun(&self, name: Name) -> Result<(), SlotError> {
         if self.place.found(name)?.trail.is_empty() {
             self.place.forget_try(name)?;
@@ -199,17 +204,18 @@ impl Slots {
         Ok(())
     }
 
-    /// The image that runs becomes what the machine starts.
+    /// Confirms the running image and makes its slot the boot loader's default.
     pub(crate) fn keep_image(&self, image: &str) -> Result<String, SlotError> {
         let _lock = self.wait()?;
         let held = self.held(image)?.filter(|held| held.runs);
         let held = held.ok_or(Refusal::NotRunning)?;
         self.keep(held.name)?;
         self.flush()?;
-        Ok(format!("slot {} is good, and the default from now on", held.name))
+        Ok(format!("slot {} is confirmed and is now the default", held.name))
     }
 
-    /// An image is left with the next boot, and is bad from then on.
+    /// Makes the next boot return to the previous system. The image's slot counts as bad from then
+    /// on.
     pub fn give_up(&self, image: &str) -> Result<String, SlotError> {
         let Some(adopted) = self.place.adopted()? else {
             return Ok("there are no slots".to_owned());
@@ -217,7 +223,7 @@ impl Slots {
         let _lock = self.wait()?;
         self.disarm(image)?;
         if let Some(held) = self.held(image)? {
-            // Where its confirmation was cut off, or came to nothing after all.
+            // The slot is already the default if its confirmation was interrupted or failed late.
             if self.here()?.default == Some(held.name) {
                 let before = self.good_before(held.name)?.map(|before| self.entry(before));
                 let entry = before.unwrap_or(adopted.saved_entry);
@@ -227,10 +233,10 @@ impl Slots {
         }
         self.forget_offer(image)?;
         self.flush()?;
-        Ok("the next boot starts the system from before".to_owned())
+        Ok("the next boot starts the previous system".to_owned())
     }
 
-    /// The slot that was the default before this one, if it is good.
+    /// Returns the slot that was the default before `name`, if it is still good.
     fn good_before(&self, name: Name) -> Result<Option<Name>, SlotError> {
         let Some(before) = self.place.default_before()?.filter(|before| *before != name) else {
             return Ok(None);
@@ -239,7 +245,7 @@ impl Slots {
         Ok(standings.contains(&(before, SlotState::Good)).then_some(before))
     }
 
-    /// An image that was bad may be tried again.
+    /// Allows an image that failed its trial to be tried again.
     pub fn forgive(&self, image: &str) -> Result<String, SlotError> {
         if self.place.adopted()?.is_none() {
             self.forget_plans(image)?;
@@ -254,10 +260,11 @@ impl Slots {
             }
         }
         self.forget_plans(image)?;
-        Ok("it may be tried again".to_owned())
+        Ok("the image may be tried again".to_owned())
     }
 
-    /// Whoever tries an image by hand, or again, means to: what came of it in the cycle counts no more.
+    /// Clears the update cycle's recorded results for `image`, because an administrator has
+    /// explicitly requested another trial.
     pub(super) fn forget_plans(&self, image: &str) -> Result<(), SlotError> {
         for id in plans::systems(&self.layout)? {
             if plans::load(&self.layout, &id)?.image.is_some_and(|known| known.sha256 == image) {
@@ -327,7 +334,7 @@ mod tests {
         lab.slots().offer(Some(Name::A)).unwrap();
         lab.slots().try_image(&aa, MORE).unwrap();
         lab.boots(Some(Name::A));
-        // A confirmation that was cut off.
+        // Simulate an interrupted confirmation.
         lab.place().mark_good(Name::A).unwrap();
         lab.slots().keep_image(&aa).unwrap();
         lab.slots().give_up(&aa).unwrap();
@@ -350,14 +357,14 @@ mod tests {
         ] {
             lab.slots().try_image(&aa, MORE).unwrap();
             take_back(&lab.slots(), &aa).unwrap();
-            assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "of whatever boot");
+            assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "the trial record is removed");
             assert_eq!(standing(&lab, &aa), SlotState::Staged);
         }
         lab.slots().try_image(&aa, MORE).unwrap();
         lab.boots(Some(Name::A));
         lab.boots(None);
         lab.slots().take_back(&aa).unwrap();
-        assert!(matches!(standing(&lab, &aa), SlotState::Bad(_)), "it was begun");
+        assert!(matches!(standing(&lab, &aa), SlotState::Bad(_)), "a trial that has started cannot be cancelled");
     }
 
     #[test]
@@ -397,7 +404,7 @@ mod tests {
         lab.slots().arm(None, Retry::Refuse).unwrap();
         lab.boots(Some(Name::A));
         lab.slots().confirm().unwrap();
-        assert!(!lab.slots().is_offered(&aa).unwrap(), "by hand");
+        assert!(!lab.slots().is_offered(&aa).unwrap(), "confirming manually ends the offer");
         lab.slots().leave().unwrap();
         lab.boots(None);
         assert_eq!(lab.slots().offered().unwrap(), None);
@@ -411,7 +418,7 @@ mod tests {
         lab.slots().arm(Some(Name::B), Retry::Refuse).unwrap();
         assert_eq!(standing(&lab, &aa), SlotState::Staged);
         lab.boots(Some(Name::B));
-        assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "of whatever boot");
+        assert!(lab.place().found(Name::A).unwrap().tried.is_none(), "the trial record is removed");
     }
 
     #[test]
@@ -421,12 +428,12 @@ mod tests {
         let boot = lab.slots().here().unwrap().boot;
         lab.place().note_try(Name::B, &boot, Starter::BootLoader).unwrap();
         lab.place().choices().set(&[(Choice::Once, &Name::B.entry())]).unwrap();
-        assert!(lab.slots().against(&aa).unwrap().unwrap().to_string().contains("slot b is tried"));
+        assert!(lab.slots().against(&aa).unwrap().unwrap().to_string().contains("slot b is already armed"));
         lab.slots().take_back(&aa).unwrap();
         assert_eq!(lab.slots().here().unwrap().once, Some(Name::B));
         lab.slots().take_back(&bb).unwrap();
         assert_eq!(lab.slots().here().unwrap().once, None);
         assert!(lab.slots().against(&aa).unwrap().is_none());
-        assert!(lab.slots().against("cc").unwrap().unwrap().to_string().contains("in no slot"));
+        assert!(lab.slots().against("cc").unwrap().unwrap().to_string().contains("not in any slot"));
     }
 }

@@ -1,4 +1,4 @@
-//! Writing the files that slots need.
+//! A helper for durably writing the configuration files and scripts that image slots need.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -6,7 +6,7 @@ use lockkeeper_host::state_file;
 
 use super::SlotError;
 
-/// Writes a file durably, in a folder that is made if need be.
+/// Writes a file durably with the given mode, creating its parent directories if needed.
 pub(super) fn put(path: &Path, text: &[u8], mode: u32) -> Result<(), SlotError> {
     let failed = || SlotError::io(format!("write {}", path.display()));
     if let Some(folder) = path.parent() {

@@ -1,4 +1,4 @@
-//! Bytes that must arrive as they were meant: copied, digested on the way, and read again from the disk.
+//! Writes files and verifies them by reading them back from the disk, bypassing the page cache.
 
 use std::{
     fs::File,
@@ -13,11 +13,11 @@ use std::{
 use lockkeeper_host::digest;
 use rustix::fs::{Advice, fadvise};
 
-/// So much is complete before it is read back.
+/// The number of bytes that are written before they are synced and read back.
 const STEP: u64 = 32 * 1024 * 1024;
 
-/// Copies a file durably. Answers with the SHA-256 of what was read, once the disk has given the same
-/// back.
+/// Copies a file durably and verifies the copy by reading it back from disk. Returns the SHA-256 of
+/// the data.
 pub fn copy(from: &Path, to: &Path) -> io::Result<String> {
     let mut source = File::open(from)?;
     let target = File::options().read(true).write(true).create_new(true).mode(0o600).open(to)?;
@@ -35,12 +35,13 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<String> {
     if written == read {
         Ok(read)
     } else {
-        Err(io::Error::other("the disk gives other bytes back"))
+        Err(io::Error::other("the data read back from disk differs from the data written"))
     }
 }
 
-/// Has a file written, and reads behind whoever writes it what the disk has of it. `write` tells how many
-/// bytes from the beginning on are complete. Answers with the SHA-256 of the whole file as the disk has it.
+/// Calls `write` to fill `file`, while other threads sync the finished part and read it back from
+/// disk. `write` reports through its callback how many bytes from the start are complete. Returns
+/// the SHA-256 of the whole file as stored on disk.
 pub fn written(
     file: &File,
     write: impl FnOnce(&mut dyn FnMut(u64)) -> io::Result<()>,
@@ -51,7 +52,7 @@ pub fn written(
         let flusher = scope.spawn(move || {
             complete.iter().try_for_each(|end| {
                 file.sync_all()?;
-                // A reader that has failed says so itself, below.
+                // Ignore a closed channel: joining the reader below reports its error.
                 let _ = there.send(end);
                 Ok(())
             })
@@ -61,7 +62,8 @@ pub fn written(
         let mut last = 0;
         write(&mut |end| {
             if end >= last + STEP {
-                // Nothing can be dropped yet, but the kernel begins to write it.
+                // Dirty pages cannot be dropped yet, but this makes the kernel start writing them
+                // back.
                 let _ = fadvise(file, last, NonZeroU64::new(end - last), Advice::DontNeed);
                 last = end - end % STEP;
                 let _ = told.send(last);
@@ -75,13 +77,13 @@ pub fn written(
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
-    thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread that reads it back died")))
+    thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread that verifies the written data panicked")))
 }
 
-/// What the disk has of a file, as far as that is there.
+/// Reads a file from disk while it is being written, never past the part that has been synced.
 struct Behind<'a> {
     file: &'a File,
-    /// Where what is there ends.
+    /// Receives the end offset of the synced part whenever it grows.
     ends: Receiver<u64>,
     at: u64,
     end: u64,
@@ -91,7 +93,7 @@ impl Read for Behind<'_> {
     fn read(&mut self, block: &mut [u8]) -> io::Result<usize> {
         while self.at == self.end {
             let Ok(end) = self.ends.recv() else { return Ok(0) };
-            // What the kernel still has in memory is not what the next boot reads.
+            // Drop cached pages, to verify the data on disk, which the next boot will read.
             fadvise(self.file, self.at, NonZeroU64::new(end - self.at), Advice::DontNeed)?;
             self.end = end;
         }
@@ -102,10 +104,10 @@ impl Read for Behind<'_> {
     }
 }
 
-/// The SHA-256 of a file as the disk has it, in hex.
+/// Returns the SHA-256 of a file as stored on disk, in hex.
 pub fn sha256(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
-    // What the kernel still has in memory is not what the next boot reads.
+    // Drop cached pages, to verify the data on disk, which the next boot will read.
     fadvise(&file, 0, None, Advice::DontNeed)?;
     digest::sha256(&mut file, |_| Ok(()))
 }
@@ -124,7 +126,7 @@ mod tests {
         let expected = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(copy(&from, &to).unwrap(), expected);
         assert_eq!(sha256(&to).unwrap(), expected);
-        assert!(copy(&from, &to).is_err(), "it is there already");
+        assert!(copy(&from, &to).is_err(), "the target already exists");
     }
     #[test]
     fn what_is_read_back_step_by_step_is_the_whole_file() {

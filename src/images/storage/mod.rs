@@ -1,22 +1,24 @@
-//! Slots on disk: a folder each below `/.slots`, with everything that a try needs. All of that lies in the
-//! machine's own root file system, unless another one is mounted at `/.slots` or at a slot's folder. What is
-//! written here and what the initrd writes (`initramfs-script`) is read in one place.
+//! The on-disk layout of the image slots: one directory per slot below `/.slots`, with everything
+//! that a trial boot needs. The slots are on the base system's root file system, unless another
+//! file system is mounted at `/.slots` or at a slot's directory. This module also reads the files
+//! that the initrd (`initramfs-script`) writes.
 //!
 //! ```text
-//! /.slots/adopted.json   the machine is ready for slots
-//! /.slots/denied.json    images that were bad
-//! /.slots/offered.json   the image that the update cycle is to try
-//! /.slots/unfit.json     the image from a channel that did not do here last
-//! /.slots/a/partial, old       not there yet, not there any more
-//! /.slots/a/current/     what the slot has:
-//!     slot.json          what was staged
+//! /.slots/adopted.json   the machine is set up for slots
+//! /.slots/denied.json    images that failed their trial boot
+//! /.slots/offered.json   the image offered to the update cycle
+//! /.slots/unfit.json     the last downloaded image that was unusable here
+//! /.slots/a/partial      the staging directory
+//! /.slots/a/old          the previous contents, until they are deleted
+//! /.slots/a/current/     the slot's contents:
+//!     slot.json          describes the staged image
 //!     image.erofs, vmlinuz, initrd.img
-//!     sums               SHA-256 of the latter two, for GRUB: there once it was armed
-//!     rw/                what is written on top of the image
-//!     share, deadline    for the initrd
-//!     tried.json         in which boot its try was armed
-//!     trail              what the initrd did, a line each
-//!     good               it was confirmed
+//!     sums               SHA-256 of kernel and initrd, for GRUB; written when the slot is armed
+//!     rw/                the writable overlay on top of the image
+//!     share, deadline    settings for the initrd
+//!     tried.json         the boot during which the slot was armed
+//!     trail              the initrd's log, one event per line
+//!     good               exists once the slot is confirmed
 //! ```
 
 pub(crate) mod image;
@@ -52,11 +54,12 @@ use lockkeeper_core::{
 use lockkeeper_host::state_file::{self, StateFileError, sync_dir};
 
 const SCHEMA: u32 = 1;
-/// What the initrd leaves of this boot.
+/// The directory in which the initrd records the current boot's slot state.
 const RUN: &str = "run/lockkeeper-slots";
-/// Where a slot sees the machine's own system.
+/// The mount point of the base system, as seen from inside a slot.
 pub(crate) const BASE: &str = "/run/lockkeeper-slots/base";
 
+/// The contents of `tried.json`: when and how a slot was armed for a trial boot.
 #[derive(Serialize, Deserialize)]
 struct Tried {
     schema: u32,
@@ -65,7 +68,8 @@ struct Tried {
     starter: Starter,
 }
 
-/// Where slots, the boot loader's choices and the notes of this boot are.
+/// Locates and accesses the image slots' files, the boot loader's variables, and the initrd's
+/// runtime state.
 #[derive(Clone, Debug)]
 pub struct Place {
     base: PathBuf,
@@ -75,14 +79,15 @@ pub struct Place {
     root: PathBuf,
 }
 
-/// Whether the system below a folder is a slot that was entered, and is not confirmed yet.
+/// Returns whether the system at `root` was booted from a slot that is not confirmed yet.
 pub fn is_on_trial(root: &Path) -> io::Result<bool> {
     let run = root.join(RUN);
     Ok(run.join("entered").try_exists()? && !run.join("confirmed").try_exists()?)
 }
 
 impl Place {
-    /// Those of the system below a folder. Where that is a slot, its `/boot` is not the one that GRUB reads.
+    /// Locates the slot storage of the system at `root`. Inside a slot, GRUB's files are taken from
+    /// the base system, because GRUB does not read the slot's `/boot`.
     #[must_use]
     pub fn below(root: &Path) -> Self {
         let run = root.join(RUN);
@@ -92,43 +97,44 @@ impl Place {
         Self { top: root.join(".slots"), choices, base, run, root: root.to_owned() }
     }
 
-    /// A path of the machine's own system (absolute), as it is reached from here.
+    /// Translates an absolute path of the base system into a path that is valid in the running
+    /// system.
     #[must_use]
     pub fn own(&self, path: &str) -> PathBuf {
         self.base.join(path.trim_start_matches('/'))
     }
 
-    /// The folder of all slots.
+    /// Returns the directory that contains both slots (`/.slots`).
     #[must_use]
     pub fn top(&self) -> &Path {
         &self.top
     }
 
-    /// What the boot loader is told to start.
+    /// Returns the boot loader variables that select the entry to boot.
     #[must_use]
     pub(crate) fn choices(&self) -> &Choices {
         &self.choices
     }
 
-    /// Where the loader's own partition is mounted, as long as something is written there.
+    /// Returns the temporary mount point for systemd-boot's partition.
     #[must_use]
     pub(crate) fn own_partition(&self) -> PathBuf {
         self.run.join("partition")
     }
 
-    /// Where all of a slot is, whatever it has. That may be a file system of its own.
+    /// Returns a slot's top-level directory, such as `/.slots/a`. It may be a separate file system.
     #[must_use]
     pub fn home(&self, name: Name) -> PathBuf {
         self.top.join(name.word())
     }
 
-    /// The folder with what a slot has.
+    /// Returns the directory with a slot's published image, kernel and state.
     #[must_use]
     pub fn folder(&self, name: Name) -> PathBuf {
         self.home(name).join("current")
     }
 
-    /// Where a slot is made, before it takes its name.
+    /// Returns the staging directory in which a slot's new contents are prepared.
     #[must_use]
     pub fn partial(&self, name: Name) -> PathBuf {
         self.home(name).join("partial")
@@ -138,7 +144,8 @@ impl Place {
         self.home(name).join("old")
     }
 
-    /// Makes the places of both slots. Answers with the number of the file system that each is in (`statvfs(3)`).
+    /// Creates the directories of both slots, and returns the file system id of each
+    /// (`statvfs(3)`).
     pub fn settle(&self) -> io::Result<[u64; 2]> {
         for name in Name::ALL {
             let home = self.home(name);
@@ -149,26 +156,26 @@ impl Place {
         Ok([self.file_system(a)?, self.file_system(b)?])
     }
 
-    /// The number of the file system that the place of a slot is in.
+    /// Returns the id of the file system that contains a slot's directory.
     pub(crate) fn file_system(&self, name: Name) -> io::Result<u64> {
         Ok(statvfs(self.home(name))?.f_fsid)
     }
 
-    /// Held by whoever changes slots. An error where somebody does.
+    /// Takes the exclusive lock for modifying slots. Fails if another process holds it.
     pub fn lock(&self) -> io::Result<File> {
         let folder = File::open(&self.top)?;
         flock(&folder, FlockOperation::NonBlockingLockExclusive)?;
         Ok(folder)
     }
 
-    /// The same, once whoever has it has ended.
+    /// Takes the exclusive lock for modifying slots, blocking until it is free.
     pub(crate) fn wait_for_lock(&self) -> io::Result<File> {
         let folder = File::open(&self.top)?;
         flock(&folder, FlockOperation::LockExclusive)?;
         Ok(folder)
     }
 
-    /// A slot as it is.
+    /// Reads the facts that are stored on disk about a slot.
     pub fn found(&self, name: Name) -> Result<Found, StateFileError> {
         let folder = self.folder(name);
         let record: Option<Record> = state_file::read(&folder.join("slot.json"), SCHEMA)?;
@@ -187,8 +194,8 @@ impl Place {
         state_file::read(&self.folder(name).join("tried.json"), SCHEMA)
     }
 
-    /// The slot that a reboot by kexec is to try in the place of this boot, whether its kernel is loaded or
-    /// not.
+    /// Returns the slot that was armed for kexec during `boot` and has not been started yet,
+    /// whether or not its kernel is loaded.
     pub(crate) fn meant_for_kexec(&self, boot: &str) -> Result<Option<Name>, StateFileError> {
         for name in Name::ALL {
             let tried = self.tried(name)?;
@@ -200,13 +207,13 @@ impl Place {
         Ok(None)
     }
 
-    /// Whether a kernel is loaded that a reboot by kexec starts.
+    /// Returns whether a kernel is loaded for kexec.
     #[must_use]
     pub(crate) fn is_kernel_loaded(&self) -> bool {
         kexec::is_loaded(&self.root)
     }
 
-    /// Where the machine is, and where it is going.
+    /// Reads which slot is running and which ones the boot loader is set to start.
     pub fn here(&self, boot: &str) -> io::Result<Here> {
         let entered = fs::read_to_string(self.run.join("entered")).unwrap_or_default();
         let named = |choice| -> io::Result<_> { Ok(Name::of_entry(&self.choices.get(choice)?)) };
@@ -224,15 +231,16 @@ impl Place {
         })
     }
 
-    /// Writes what GRUB goes by before it starts a slot. Without them it does not: the initrd moves them away
-    /// where the machine's own system is to be started.
+    /// Writes the checksums of kernel and initrd that GRUB verifies before it starts a slot. GRUB
+    /// does not start a slot without them, so the initrd moves them away to force a fallback to the
+    /// base system.
     pub(crate) fn write_sums(&self, name: Name, record: &Record) -> io::Result<()> {
         let text = format!("{}  vmlinuz\n{}  initrd.img\n", record.kernel, record.initrd);
         state_file::replace(&self.folder(name).join("sums"), text.as_bytes(), 0o600)
     }
 
-    /// Writes down, before it is armed, that a slot is tried in the next boot; what the last try has left
-    /// is forgotten.
+    /// Records that the next boot will try a slot, and deletes the initrd's log of the previous
+    /// trial. Must be called before the boot loader is configured.
     pub(crate) fn note_try(
         &self,
         name: Name,
@@ -245,45 +253,47 @@ impl Place {
         state_file::write(&folder.join("tried.json"), &note)
     }
 
-    /// Writes down that a slot is good.
     pub(crate) fn mark_good(&self, name: Name) -> io::Result<()> {
         state_file::replace(&self.folder(name).join("good"), b"", 0o600)
     }
 
-    /// Removes that mark, durably.
+    /// Durably removes a slot's confirmation mark.
     pub(crate) fn unmark_good(&self, name: Name) -> io::Result<()> {
         let mark = self.folder(name).join("good");
         match fs::remove_file(&mark) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            // Also where it was removed before: that may not have reached the disk.
+            // Sync even if the file was already gone: its removal may not have reached the disk.
             _ => sync_dir(&mark),
         }
     }
 
-    /// Tells the timer of the initrd that all is well.
+    /// Tells the initrd's deadline timer that the slot is confirmed, so that it does not reset the
+    /// machine.
     pub(crate) fn stop_timer(&self) -> io::Result<()> {
         fs::write(self.run.join("confirmed"), "")
     }
 
-    /// Forgets that a slot was tried.
+    /// Deletes a slot's trial record and initrd log, so that it counts as untried.
     pub(crate) fn forget_try(&self, name: Name) -> Result<(), StateFileError> {
         let folder = self.folder(name);
         state_file::remove(&folder.join("tried.json"))?;
         state_file::remove(&folder.join("trail"))
     }
 
-    /// Within so many seconds a slot is to be confirmed when it is tried.
+    /// Sets the number of seconds within which a slot must be confirmed after a trial boot.
     pub(crate) fn set_deadline(&self, name: Name, secs: u64) -> io::Result<()> {
         let path = self.folder(name).join("deadline");
         state_file::replace(&path, format!("{secs}\n").as_bytes(), 0o644)
     }
 
-    /// Removes what earlier stagings have left of either slot, and makes an empty folder for the next one.
+    /// Removes the leftovers of interrupted staging from both slots, and creates an empty staging
+    /// directory for slot `name`.
     pub fn begin(&self, name: Name) -> io::Result<PathBuf> {
         self.begin_with(name, &[])
     }
 
-    /// The same, but for these files of the folder: they stay where they are.
+    /// Like [`begin_staging`](Self::begin_staging), but preserves the files `kept` in the staging
+    /// directory.
     pub(crate) fn begin_with(&self, name: Name, kept: &[&str]) -> io::Result<PathBuf> {
         for known in Name::ALL {
             remove_folder(&self.old(known))?;
@@ -297,13 +307,14 @@ impl Place {
             [partial.clone(), partial.join("rw"), partial.join("rw/upper"), partial.join("rw/work")]
         {
             fs::create_dir_all(&folder)?;
-            // The root of a system, whoever makes it.
+            // This becomes a system's root directory, so its mode must not depend on the umask.
             fs::set_permissions(&folder, fs::Permissions::from_mode(0o755))?;
         }
         Ok(partial)
     }
 
-    /// Puts what was made in the slot's place: all of it is on the disk before it has that name.
+    /// Replaces a slot's contents with its staging directory. All data is synced to disk before the
+    /// rename.
     pub fn publish(&self, name: Name) -> io::Result<()> {
         let (folder, partial, old) = (self.folder(name), self.partial(name), self.old(name));
         syncfs(File::open(&partial)?)?;
@@ -315,8 +326,8 @@ impl Place {
         remove_folder(&old)
     }
 
-    /// Removes all slots, and what was noted of them, but nothing else that lies in file systems of their own. What
-    /// says that there is something to undo goes last.
+    /// Removes both slots and their state files, but no unrelated files on their file systems.
+    /// `adopted.json` is removed last, because it marks that there is something to revert.
     pub fn clear(&self) -> io::Result<()> {
         for name in Name::ALL {
             for folder in [self.partial(name), self.old(name), self.folder(name)] {
@@ -330,8 +341,8 @@ impl Place {
         remove_unless_held(&self.top)
     }
 
-    /// All that was written to slots and to the loader's choices is on the disk. GRUB reads it without the journal,
-    /// and `/boot` may be a file system of its own.
+    /// Syncs the slots and the boot loader's variables to disk. GRUB reads without replaying the
+    /// journal, and `/boot` may be a separate file system.
     pub fn flush(&self) -> io::Result<()> {
         syncfs(File::open(&self.top)?)?;
         for name in Name::ALL {
@@ -341,13 +352,13 @@ impl Place {
     }
 }
 
-/// Bytes that are free where a folder is.
+/// Returns the free space, in bytes, of the file system that contains `dir`.
 pub fn free(folder: &Path) -> io::Result<u64> {
     let stat = statvfs(folder)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Removes a folder, unless there is something in it, or a file system is mounted there.
+/// Removes a directory, unless it is not empty or is a mount point.
 fn remove_unless_held(path: &Path) -> io::Result<()> {
     use io::ErrorKind::{DirectoryNotEmpty, NotFound, ResourceBusy};
     match fs::remove_dir(path) {
@@ -358,7 +369,8 @@ fn remove_unless_held(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a slot's folder, also where a staging that was killed has left its image mounted in it.
+/// Removes a slot's directory tree, even if an interrupted staging has left the image mounted in
+/// it.
 pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
     release(path)?;
     match fs::remove_dir_all(path) {
@@ -367,7 +379,7 @@ pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The same, but for these files in it.
+/// Like [`remove_slot_tree`], but preserves the files `kept`.
 fn remove_but(path: &Path, kept: &[&str]) -> io::Result<()> {
     if kept.is_empty() || !path.is_dir() {
         return remove_folder(path);
@@ -385,7 +397,7 @@ fn remove_but(path: &Path, kept: &[&str]) -> io::Result<()> {
     Ok(())
 }
 
-/// Unmounts an image that a staging which was killed has left mounted in its folder.
+/// Unmounts an image that an interrupted staging has left mounted in the directory `path`.
 fn release(path: &Path) -> io::Result<()> {
     match unmount(path.join("look"), UnmountFlags::DETACH) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::NOTDIR) => Ok(()),
@@ -401,10 +413,11 @@ pub(crate) const OFFERED: &str = "offered.json";
 
 pub(crate) const BEFORE: &str = "before.json";
 
-/// The image from a channel that did not do here last.
+/// The file that records the last downloaded image that was unusable on this machine.
 pub(crate) const UNFIT: &str = "unfit.json";
 
-/// All of them. The last one says that there is something to undo.
+/// All state files in `/.slots`, in the order of their removal. The last one marks the machine as
+/// adopted.
 pub(crate) const ALL: [&str; 5] = [UNFIT, DENIED, OFFERED, BEFORE, ADOPTED];
 
 #[cfg(test)]
@@ -449,11 +462,11 @@ mod tests {
     fn a_slot_is_there_with_one_rename_and_goes_through_its_states() {
         let (_dir, place) = place();
         place.begin(Name::A).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Empty, "what was cut off counts for nothing");
+        assert_eq!(standing(&place, "1"), SlotState::Empty, "interrupted staging leaves the slot empty");
         stage(&place, "x");
         assert_eq!(standing(&place, "1"), SlotState::Staged);
         place.note_try(Name::A, &BootId("1".into()), Starter::BootLoader).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Staged, "the loader was not told");
+        assert_eq!(standing(&place, "1"), SlotState::Staged, "the boot loader is not configured yet");
         let entry = Name::A.entry();
         place.choices.set(&[(Choice::Once, &entry)]).unwrap();
         assert_eq!(standing(&place, "1"), SlotState::Armed);
@@ -471,7 +484,7 @@ mod tests {
         assert_eq!(standing(&place, "3"), SlotState::Staged);
         assert_eq!(place.found(Name::A).unwrap().record.unwrap().image, "y");
         let names = fs::read_dir(&place.top).unwrap().count();
-        assert_eq!(names, 1, "nothing is left beside it");
+        assert_eq!(names, 1, "no other files are left behind");
     }
 
     #[test]
@@ -479,12 +492,12 @@ mod tests {
         let (_dir, place) = place();
         stage(&place, "x");
         place.note_try(Name::A, &BootId("1".into()), Starter::Kexec).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Staged, "it is not loaded");
+        assert_eq!(standing(&place, "1"), SlotState::Staged, "the kernel is not loaded");
         let kernel = place.root.join("sys/kernel");
         fs::create_dir_all(&kernel).unwrap();
         fs::write(kernel.join("kexec_loaded"), "1\n").unwrap();
         assert_eq!(standing(&place, "1"), SlotState::Armed);
-        let SlotState::Bad(why) = standing(&place, "2") else { panic!("another kernel is loaded") };
+        let SlotState::Bad(why) = standing(&place, "2") else { panic!("a kernel loaded in a later boot does not arm the slot") };
         assert!(why.contains("was not rebooted by kexec"), "{why}");
         fs::write(place.folder(Name::A).join("trail"), "begun\n").unwrap();
         assert_eq!(place.meant_for_kexec("1").unwrap(), None);
@@ -518,7 +531,7 @@ mod tests {
             place.deny("y").unwrap();
         };
         ready();
-        let found = place.home(Name::B).join("somebody's");
+        let found = place.home(Name::B).join("unrelated");
         fs::create_dir(&found).unwrap();
         place.clear().unwrap();
         assert!(found.exists() && !place.home(Name::A).exists());

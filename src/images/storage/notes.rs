@@ -1,4 +1,5 @@
-//! What is written down of the machine and of images, whatever slot they were in.
+//! The state files in `/.slots` that belong to no single slot: adoption, denied images, the offered
+//! image, and the previous default.
 
 use lockkeeper_core::images::{Name, Starter};
 use lockkeeper_host::state_file::{self, StateFileError};
@@ -6,24 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use super::{ADOPTED, BEFORE, DENIED, OFFERED, Place, SCHEMA};
 
-/// What the machine was before it was made ready for slots.
+/// The contents of `adopted.json`: the machine's boot setup at the time when it was set up for
+/// image slots.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Adopted {
-    /// Format of this document: 1.
+    /// Format version, currently 1.
     pub schema: u32,
-    /// All of it was done.
+    /// Whether `adopt` ran to completion.
     pub complete: bool,
-    /// What the boot loader was to start by default; empty when nothing was chosen.
+    /// The boot loader's default entry before adoption; empty if none was set.
     pub saved_entry: String,
-    /// Who starts slots that are tried.
+    /// How slots are booted on trial.
     #[serde(default)]
     pub starter: Starter,
-    /// In which file systems the slots were then ([`Place::settle`]).
+    /// The file system id of each slot's directory at adoption ([`SlotStorage::create_slot_dirs`]).
     pub places: [u64; 2],
 }
 
 impl Adopted {
-    /// That of a machine that is being made ready.
+    /// Creates the record for an adoption that has started but is not complete.
     #[must_use]
     pub const fn begun(saved_entry: String, starter: Starter, places: [u64; 2]) -> Self {
         Self { schema: SCHEMA, complete: false, saved_entry, starter, places }
@@ -49,23 +51,22 @@ struct Offered {
 }
 
 impl Place {
-    /// What was written down when the machine was made ready; `None` when it is not.
+    /// Reads the adoption record; `None` if the machine was never set up for image slots.
     pub fn adopted(&self) -> Result<Option<Adopted>, StateFileError> {
         state_file::read(&self.top.join(ADOPTED), SCHEMA)
     }
 
-    /// Writes down how far the machine is ready.
     pub fn adopt(&self, note: &Adopted) -> Result<(), StateFileError> {
         state_file::write(&self.top.join(ADOPTED), note)
     }
 
-    /// Whether an image was bad before.
+    /// Returns whether an image is on the deny list because it failed a trial boot.
     pub fn is_denied(&self, image: &str) -> Result<bool, StateFileError> {
         let denied: Option<Denied> = state_file::read(&self.top.join(DENIED), SCHEMA)?;
         Ok(denied.is_some_and(|denied| denied.images.iter().any(|known| known == image)))
     }
 
-    /// Remembers an image that was bad.
+    /// Adds an image that failed its trial boot to the deny list.
     pub fn deny(&self, image: &str) -> Result<(), StateFileError> {
         let path = self.top.join(DENIED);
         let mut denied: Denied = state_file::read(&path, SCHEMA)?.unwrap_or_default();
@@ -77,7 +78,7 @@ impl Place {
         state_file::write(&path, &denied)
     }
 
-    /// Forgets that an image was bad.
+    /// Removes an image from the deny list.
     pub fn forgive(&self, image: &str) -> Result<(), StateFileError> {
         let path = self.top.join(DENIED);
         let Some(mut denied) = state_file::read::<Denied>(&path, SCHEMA)? else { return Ok(()) };
@@ -85,13 +86,14 @@ impl Place {
         state_file::write(&path, &denied)
     }
 
-    /// The image that somebody has left to the update cycle, if it is still there to be tried or not.
+    /// Returns the digest of the image offered to the update cycle, even if no slot holds it any
+    /// more.
     pub fn offered(&self) -> Result<Option<String>, StateFileError> {
         let offered: Option<Offered> = state_file::read(&self.top.join(OFFERED), SCHEMA)?;
         Ok(offered.map(|offered| offered.image))
     }
 
-    /// Leaves an image to the update cycle; none: takes that back.
+    /// Offers an image to the update cycle; `None` withdraws the offer.
     pub fn offer(&self, image: Option<&str>) -> Result<(), StateFileError> {
         let path = self.top.join(OFFERED);
         match image {
@@ -102,13 +104,13 @@ impl Place {
         }
     }
 
-    /// The slot that was the default before the one that is; `None` for the machine's own system.
+    /// Returns the slot that was the default before the current one; `None` for the base system.
     pub fn default_before(&self) -> Result<Option<Name>, StateFileError> {
         let before: Option<Before> = state_file::read(&self.top.join(BEFORE), SCHEMA)?;
         Ok(before.and_then(|before| before.slot))
     }
 
-    /// Writes that down, before another one is made the default.
+    /// Records the outgoing default slot before another slot is made the default.
     pub(crate) fn note_default_before(&self, slot: Option<Name>) -> Result<(), StateFileError> {
         state_file::write(&self.top.join(BEFORE), &Before { schema: SCHEMA, slot })
     }

@@ -1,4 +1,4 @@
-//! The system in an image, while it is mounted: looked at, and never run.
+//! Mounts an image read-only to inspect its files during staging. Nothing in the image is executed.
 
 use std::{
     fs::{self, File},
@@ -10,7 +10,7 @@ use std::{
 use lockkeeper_host::command::{Command, CommandError};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 
-/// An image that is mounted read-only.
+/// An EROFS image that is mounted read-only.
 #[derive(Debug)]
 pub struct Tree {
     place: PathBuf,
@@ -18,7 +18,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Mounts an EROFS file at a folder, which must be there.
+    /// Mounts an EROFS file on an existing directory.
     pub async fn mount(image: &Path, place: &Path) -> Result<Self, CommandError> {
         let options = "ro,loop,nodev,nosuid,noexec";
         Command::new("mount")
@@ -35,20 +35,19 @@ impl Tree {
         Ok(Self { place: place.to_owned(), root })
     }
 
-    /// Takes it away again.
     pub async fn unmount(self) -> Result<(), CommandError> {
         let Self { place, root } = self;
         drop(root);
         Command::new("umount").arg(&place).output().await.map(drop)
     }
 
-    /// Whether there is something at a path, as the system itself would see it.
+    /// Returns whether `path` exists in the image, resolving symlinks inside the image.
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
         self.open(path, OFlags::PATH).is_ok()
     }
 
-    /// The text of a file; `None` when it is not there.
+    /// Reads a text file from the image; `None` if it does not exist.
     pub fn read(&self, path: &str) -> io::Result<Option<String>> {
         let file = match self.open(path, OFlags::RDONLY) {
             Ok(file) => file,
@@ -60,13 +59,13 @@ impl Tree {
         Ok(Some(text))
     }
 
-    /// Where a file or folder lies, as this machine reaches it while the image is mounted.
+    /// Resolves a path inside the image to a host path, which is valid while the image is mounted.
     pub fn real(&self, path: &str) -> io::Result<PathBuf> {
         let opened = self.open(path, OFlags::PATH)?;
         fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
     }
 
-    /// The names in a folder; none when it is not there.
+    /// Lists the names in a directory of the image; empty if the directory does not exist.
     pub fn names(&self, path: &str) -> io::Result<Vec<String>> {
         let folder = match self.real(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -77,7 +76,7 @@ impl Tree {
         Ok(names?.into_iter().filter_map(|name| name.into_string().ok()).collect())
     }
 
-    /// Links lead nowhere outside.
+    /// Opens `path` with the image as the root directory, so that symlinks cannot escape it.
     fn open(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
         let flags = flags | OFlags::CLOEXEC;
         Ok(openat2(&self.root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT)?)
