@@ -1,22 +1,24 @@
-//! What the next boot of the machine reads: kernels, their initramfs, the boot loader's files.
+//! Detects changes to the files that the next boot reads: kernels, initrds and the boot loader's
+//! files. Such changes rule out a soft reboot or a kexec.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
-/// Directories below `/boot` that are looked into, at most this deep.
+/// How many directory levels below `/boot` are scanned.
 const DEPTH: u32 = 5;
 
-/// One such file below `boot` that was changed after `since` (seconds since the epoch), if there is one.
+/// Returns a kernel, initrd or boot loader file below `boot` that changed at or after `since`
+/// (seconds since the epoch), if there is one.
 ///
 /// # Errors
-/// When not everything there can be seen.
+/// If part of the directory tree cannot be read.
 pub fn changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
     look(boot, since, DEPTH, starts_something)
 }
 
-/// The same, of files that only firmware and boot loader make use of.
+/// Like [`changed_since`], but considers only the boot loader's code and firmware updates.
 ///
 /// # Errors
-/// When not everything there can be seen.
+/// If part of the directory tree cannot be read.
 pub(crate) fn loader_changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
     look(boot, since, DEPTH, is_of_the_loader)
 }
@@ -37,7 +39,7 @@ fn look(
             look(&entry.path(), since, depth - 1, counts)?
         } else {
             let name = entry.file_name();
-            // A package's files have its own dates: when they came here is the time of the change.
+            // Compare ctime, because packaged files keep the mtime from their package.
             let newer = about.ctime() >= since && counts(&name.to_string_lossy());
             newer.then(|| entry.path().display().to_string())
         };
@@ -48,14 +50,16 @@ fn look(
     Ok(None)
 }
 
-/// Not what each boot writes again: GRUB's environment, systemd-boot's random seed.
+/// Returns whether a file affects the next boot. Excludes files that every boot rewrites, such as
+/// GRUB's environment block and systemd-boot's random seed.
 fn starts_something(name: &str) -> bool {
     let starts = ["vmlinu", "initrd", "initramfs", "linux"];
     let ends = [".efi", ".EFI", ".img", ".cfg", ".conf", ".mod"];
     starts.iter().any(|start| name.starts_with(start)) || ends.iter().any(|end| name.ends_with(end))
 }
 
-/// The loader itself, or a capsule for the firmware; not its menu, nor what the menu starts.
+/// Returns whether a file is boot loader code or a firmware capsule, rather than a boot menu,
+/// kernel or initrd.
 fn is_of_the_loader(name: &str) -> bool {
     let starts = ["vmlinu", "initrd", "initramfs", "linux"];
     let ends = [".efi", ".img", ".mod", ".cap"];

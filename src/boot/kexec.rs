@@ -1,4 +1,5 @@
-//! Starting the next kernel from the running one (`kexec(8)`), without firmware and boot loader.
+//! Loads the next kernel with `kexec(8)`, so that a reboot can skip the firmware and the boot
+//! loader, and checks whether the machine allows that.
 
 use std::{fs, io, path::Path, time::Duration};
 
@@ -18,35 +19,34 @@ use super::{
     boot_loader::{self, FirmwareRequest, LOADER_TYPE, Start},
 };
 
-/// Starts kernels.
 pub const PROGRAM: &str = "/usr/sbin/kexec";
-/// Its arguments for forgetting what was loaded.
+/// The arguments that make `kexec` unload the loaded kernel.
 pub const UNLOADING: [&str; 2] = ["--kexec-file-syscall", "--unload"];
 const UNIT: &str = "lockkeeper-kexec.service";
-/// Reading a kernel and an initrd takes seconds.
+/// Generous, since loading a kernel and an initrd takes only seconds.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Whether one may be loaded, and is.
 const SWITCH: &str = "proc/sys/kernel/kexec_load_disabled";
 const LOADED: &str = "sys/kernel/kexec_loaded";
-/// Of the kinds of loaders that a kernel tells of: kexec (`Documentation/arch/x86/boot.rst` of the kernel).
+/// The boot loader type that the kernel reports after a kexec (the kernel's
+/// `Documentation/arch/x86/boot.rst`).
 const BY_KEXEC: u32 = 0xd;
-/// Debian's own way to have every reboot made by kexec.
+/// The configuration file of Debian's kexec-tools, which can turn every reboot into a kexec.
 const DEFAULTS: &str = "etc/default/kexec";
 
-/// A kernel could not be loaded.
+/// A kernel could not be loaded or unloaded with `kexec`.
 #[derive(Debug, thiserror::Error)]
 pub enum KexecError {
-    /// The program could not be run.
+    /// The `kexec` program could not be run.
     #[error(transparent)]
     Run(#[from] OneshotError),
-    /// The program is not there, or not root's alone.
+    /// The `kexec` program is missing, or users other than root can modify it.
     #[error(transparent)]
     Program(#[from] Untrusted),
-    /// It said no.
+    /// The `kexec` program reported a failure.
     #[error("kexec {0}")]
     Failed(scripts::Complaint),
-    /// It said yes, and the kernel has nothing.
-    #[error("kexec has loaded nothing")]
+    /// The `kexec` program succeeded, but the kernel reports that nothing is loaded.
+    #[error("kexec reported success, but no kernel is loaded")]
     Nothing,
 }
 
@@ -54,9 +54,9 @@ pub enum KexecError {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Obstacle {
-    #[error("a slot runs, whose kernel is not in its /boot")]
+    #[error("an image slot is running, and its kernel is not in its /boot")]
     InSlot,
-    #[error("a kernel is loaded already")]
+    #[error("another kernel is already loaded for kexec")]
     Loaded,
     #[error("a container has no kernel of its own")]
     Container,
@@ -64,23 +64,23 @@ pub enum Obstacle {
     NotInstalled,
     #[error(transparent)]
     Untrusted(Untrusted),
-    #[error("the kernel does not tell what has started it")]
+    #[error("the kernel does not report which boot loader started it")]
     UnknownLoader,
     #[error("kexec is switched off (kernel.kexec_load_disabled)")]
     Disabled,
-    #[error("the running kernel has no kexec")]
+    #[error("the running kernel does not support kexec")]
     Unsupported,
-    #[error("Xen lies below the kernel")]
+    #[error("the kernel is running under Xen")]
     Xen,
     #[error(transparent)]
     Firmware(FirmwareRequest),
     #[error("{file} was changed since the kernel was started")]
     LoaderChanged { file: String },
-    #[error("/{place} cannot be looked at: {source}")]
+    #[error("cannot inspect /{place}: {source}")]
     Unreadable { place: &'static str, source: io::Error },
 }
 
-/// What of the machine is against kexec.
+/// Returns a reason why the next reboot of this machine cannot use kexec, if there is one.
 #[must_use]
 pub fn obstacle(layout: &Layout) -> Option<Obstacle> {
     if layout.at("run/lockkeeper-slots/entered").exists() {
@@ -92,7 +92,7 @@ pub fn obstacle(layout: &Layout) -> Option<Obstacle> {
         .or_else(|| changed(layout))
 }
 
-/// What the machine has not that kexec takes.
+/// Returns a prerequisite for kexec that this machine lacks, if there is one.
 #[must_use]
 pub fn missing(layout: &Layout) -> Option<Obstacle> {
     let read = |path: &str| fs::read_to_string(layout.at(path)).ok();
@@ -120,7 +120,8 @@ pub fn missing(layout: &Layout) -> Option<Obstacle> {
     is_xen.then_some(Obstacle::Xen)
 }
 
-/// Only firmware and boot loader make use of what is new there.
+/// Reports a boot loader or firmware file that changed since the kernel started; only a full reboot
+/// would put it into effect.
 fn changed(layout: &Layout) -> Option<Obstacle> {
     let look = |place| boot_files::loader_changed_since(&layout.at(place), boot::kernel_started()?);
     ["boot", "efi"].into_iter().find_map(|place| match look(place) {
@@ -130,14 +131,14 @@ fn changed(layout: &Layout) -> Option<Obstacle> {
     })
 }
 
-/// Whether the running kernel was started by kexec.
+/// Returns whether the running kernel was started by kexec.
 #[must_use]
 pub fn has_started_this(layout: &Layout) -> bool {
     let text = fs::read_to_string(layout.at(LOADER_TYPE)).unwrap_or_default();
     text.trim().parse::<u32>().is_ok_and(|kind| kind >> 4 == BY_KEXEC)
 }
 
-/// Whether kexec-tools itself makes every other reboot one by kexec.
+/// Returns whether kexec-tools is configured to turn every reboot into a kexec (`LOAD_KEXEC=true`).
 #[must_use]
 pub fn takes_all_reboots(layout: &Layout) -> bool {
     let text = fs::read_to_string(layout.at(DEFAULTS)).unwrap_or_default();
@@ -146,15 +147,16 @@ pub fn takes_all_reboots(layout: &Layout) -> bool {
     })
 }
 
-/// Loads what is to be started next. The kernel itself reads and checks the files: where it asks for
-/// signatures (Secure Boot, lockdown), one without a good one is refused.
+/// Loads the kernel and initrd for the next kexec. The running kernel reads and checks the files
+/// itself, so it rejects a missing or invalid signature where it requires one (Secure Boot,
+/// lockdown).
 pub async fn load(bus: &Connection, layout: &Layout, next: &Start) -> Result<(), KexecError> {
     let arguments = loading(next);
     run(bus, layout, &arguments.each_ref().map(String::as_str)).await?;
     if is_loaded(layout.root()) { Ok(()) } else { Err(KexecError::Nothing) }
 }
 
-/// The program's arguments for that.
+/// Returns the arguments that make `kexec` load `next`.
 #[must_use]
 pub fn loading(next: &Start) -> [String; 5] {
     [
@@ -166,23 +168,23 @@ pub fn loading(next: &Start) -> [String; 5] {
     ]
 }
 
-/// Forgets what was loaded: whoever asks for a reboot might get it.
+/// Unloads the loaded kernel, which an unrelated reboot might otherwise start.
 pub async fn unload(bus: &Connection, layout: &Layout) -> Result<(), KexecError> {
     run(bus, layout, &UNLOADING).await
 }
 
-/// Whether the kernel of the system below `root` has another one loaded, which a reboot by kexec starts.
+/// Returns whether the system at `root` has a kernel loaded for kexec.
 #[must_use]
 pub fn is_loaded(root: &Path) -> bool {
     fs::read_to_string(root.join(LOADED)).is_ok_and(|text| text.trim() == "1")
 }
 
-/// In a unit of its own: we may start no kernel.
+/// Runs `kexec` in a transient unit, because the executor lacks the privilege to load a kernel.
 async fn run(bus: &Connection, layout: &Layout, arguments: &[&str]) -> Result<(), KexecError> {
     let program = trust::trusted(layout.root(), Path::new(PROGRAM));
     let order = Order {
         unit: UNIT,
-        description: "lockkeeper: the next kernel",
+        description: "lockkeeper: kexec",
         program: &program?,
         arguments,
         environment: &[],
@@ -223,17 +225,17 @@ mod tests {
         };
         words("not installed");
         write(&layout, PROGRAM, "");
-        words("no kexec");
+        words("does not support kexec");
         for (path, text) in [(SWITCH, "1\n"), (LOADED, "1\n"), (LOADER_TYPE, "114\n")] {
             write(&layout, path, text);
         }
         words("kexec_load_disabled");
         write(&layout, SWITCH, "0\n");
-        words("loaded already");
+        words("already loaded");
         write(&layout, LOADED, "0\n");
         assert!(obstacle(&layout).is_none());
         write(&layout, "run/lockkeeper-slots/entered", "a\n");
-        words("a slot runs");
+        words("an image slot is running");
         fs::remove_file(layout.at("run/lockkeeper-slots/entered")).unwrap();
         write(&layout, "boot/grub/i386-pc/core.img", "");
         words("core.img was changed");
@@ -241,7 +243,7 @@ mod tests {
         write(&layout, "sys/hypervisor/type", "xen\n");
         words("Xen");
         fs::remove_file(layout.at(LOADER_TYPE)).unwrap();
-        words("what has started it");
+        words("which boot loader started it");
         fs::set_permissions(layout.at(PROGRAM), fs::Permissions::from_mode(0o777)).unwrap();
         words("can be written by others");
         write(&layout, "run/systemd/container", "systemd-nspawn\n");

@@ -1,4 +1,5 @@
-//! What the next boot will start: the boot loaders' files, kernels and their initramfs, and kexec.
+//! Determines which kernel the next boot will start by reading GRUB's and systemd-boot's files,
+//! sets their boot entry variables, and loads kernels for kexec.
 
 pub mod boot_files;
 pub mod boot_loader;

@@ -1,5 +1,5 @@
-//! What a boot loader is told to start. GRUB keeps that in a file of its own, systemd-boot in variables of the
-//! firmware (Boot Loader Interface).
+//! Reads and sets the variables that tell a boot loader which entry to start. GRUB keeps them in
+//! its environment block, systemd-boot in EFI variables (Boot Loader Interface).
 
 use std::{
     fmt,
@@ -15,17 +15,17 @@ use super::{
     variables::{VENDOR, decoded},
 };
 
-/// It outlives a boot, can be read before there is a kernel, and after it (`efivarfs`).
+/// EFI variable attributes: non-volatile, with boot service and runtime access.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 
-/// One of them.
+/// A boot loader variable whose value is the id of a boot entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// The entry for the next boot alone.
+    /// The entry for the next boot only.
     Once,
-    /// The entry for all others.
+    /// The entry that boots when no one-shot entry is set.
     Default,
-    /// The entry whose kernel or initrd was found damaged: only ours in GRUB's menu say so.
+    /// The entry whose kernel or initrd failed its checksum. Set only by lockkeeper's GRUB entries.
     Damaged,
 }
 
@@ -47,17 +47,17 @@ impl Choice {
     }
 }
 
-/// Where a loader has them.
+/// The place where a boot loader stores its variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choices {
-    /// GRUB's variables: this file.
+    /// The path of GRUB's environment block.
     Grub(PathBuf),
-    /// The firmware's variables, for systemd-boot: this folder.
+    /// The efivarfs directory that holds systemd-boot's variables.
     SystemdBoot(PathBuf),
 }
 
 impl Choices {
-    /// What was chosen; empty when nothing was.
+    /// Returns the value of a boot variable; empty if it is not set.
     pub fn get(&self, choice: Choice) -> io::Result<String> {
         match self {
             Self::Grub(file) => grub_env::get(file, choice.of_grub()),
@@ -72,10 +72,10 @@ impl Choices {
         }
     }
 
-    /// Chooses durably, and reads back; an empty value for nothing.
+    /// Sets boot variables durably and reads them back. An empty value unsets a variable.
     ///
     /// # Errors
-    /// When it does not say afterwards what it should.
+    /// If a write fails, or a value reads back differently.
     pub fn set(&self, values: &[(Choice, &str)]) -> io::Result<()> {
         match self {
             Self::Grub(file) => {
@@ -88,7 +88,7 @@ impl Choices {
                     let Some(path) = variable(folder, *choice) else { continue };
                     write(&path, value)?;
                     if self.get(*choice)? != *value {
-                        return Err(io::Error::other(format!("{} was not kept", path.display())));
+                        return Err(io::Error::other(format!("{} has a different value after it was written", path.display())));
                     }
                 }
                 Ok(())
@@ -96,7 +96,7 @@ impl Choices {
         }
     }
 
-    /// All of it is on the disk.
+    /// Syncs GRUB's environment block to disk. Does nothing for EFI variables.
     pub fn flush(&self) -> io::Result<()> {
         let Self::Grub(file) = self else { return Ok(()) };
         match File::open(file) {
@@ -109,8 +109,8 @@ impl Choices {
 impl fmt::Display for Choices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Grub(file) => write!(f, "GRUB's variables ({})", file.display()),
-            Self::SystemdBoot(_) => f.write_str("systemd-boot's variables in the firmware"),
+            Self::Grub(file) => write!(f, "GRUB's environment block ({})", file.display()),
+            Self::SystemdBoot(_) => f.write_str("systemd-boot's EFI variables"),
         }
     }
 }
@@ -119,7 +119,8 @@ fn variable(folder: &Path, choice: Choice) -> Option<PathBuf> {
     Some(folder.join(format!("{}-{VENDOR}", choice.of_systemd_boot()?)))
 }
 
-/// A variable is written as a whole, by one call.
+/// Writes an EFI variable, or deletes it if `value` is empty. efivarfs requires the whole value in
+/// a single write.
 fn write(path: &Path, value: &str) -> io::Result<()> {
     if let Ok(file) = File::open(path) {
         changeable(&file)?;
@@ -136,7 +137,8 @@ fn write(path: &Path, value: &str) -> io::Result<()> {
     file.write_all(&bytes)
 }
 
-/// The kernel protects variables from being removed by accident, since some firmware does not bear it.
+/// Clears the immutable flag, which the kernel sets on EFI variables because deleting them can
+/// break some firmware.
 fn changeable(file: &File) -> io::Result<()> {
     match ioctl_getflags(file) {
         Ok(flags) if flags.contains(IFlags::IMMUTABLE) => {
@@ -170,6 +172,6 @@ mod tests {
         grub.set(&[(Choice::Damaged, "a")]).unwrap();
         assert_eq!(grub.get(Choice::Damaged).unwrap(), "a");
         systemd_boot.set(&[(Choice::Damaged, "a")]).unwrap();
-        assert_eq!(systemd_boot.get(Choice::Damaged).unwrap(), "", "it knows nothing of it");
+        assert_eq!(systemd_boot.get(Choice::Damaged).unwrap(), "", "systemd-boot has no such variable");
     }
 }

@@ -1,47 +1,48 @@
-//! Why the boot loader's next choice cannot be determined.
+//! Errors from inspecting the boot loader and the firmware.
 
 use std::{io, path::PathBuf};
 
 use lockkeeper_host::trust::Untrusted;
 
-/// The firmware's or the boot loader's files do not tell what the next boot starts.
+/// The next boot's kernel, or the Secure Boot state, cannot be determined from the boot loader's
+/// and firmware's files.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum LoaderError {
-    #[error("{0} is not known")]
+    #[error("the boot loader {0} is not supported")]
     UnknownLoader(String),
-    #[error("GRUB has not started this kernel")]
+    #[error("the running kernel was not started by GRUB")]
     NotGrub,
-    #[error("/boot/grub/custom.cfg is there, and not read")]
+    #[error("/boot/grub/custom.cfg exists, and lockkeeper does not parse it")]
     GrubCustomMenu,
     #[error("GRUB's menu cannot be read")]
     GrubMenuUnreadable,
-    #[error("GRUB has a choice for one boot, which only GRUB uses up")]
+    #[error("GRUB has a one-shot entry set, which only a boot through GRUB clears")]
     GrubOneShot,
-    #[error("GRUB's entry does not say which kernel")]
+    #[error("GRUB's entry does not specify a kernel")]
     NoKernel,
-    #[error("GRUB's entry does not say which initrd")]
+    #[error("GRUB's entry does not specify an initrd")]
     NoInitrd,
-    #[error("GRUB's entry does not say on which file system, by its id")]
+    #[error("GRUB's entry does not specify its file system by UUID")]
     NoFileSystem,
-    #[error("systemd-boot does not say which partition is its own")]
+    #[error("systemd-boot did not report which partition it was loaded from")]
     NoPartition,
     #[error("systemd-boot's entries cannot be read")]
     EntriesUnreadable,
-    #[error("systemd-boot has a choice for one boot, which only it uses up")]
+    #[error("systemd-boot has a one-shot entry set, which only a boot through systemd-boot clears")]
     SystemdBootOneShot,
-    #[error("systemd-boot's entry is not of one kernel and one initrd")]
+    #[error("systemd-boot's entry does not have exactly one kernel and one initrd")]
     NotOneKernel,
-    #[error("what {loader} starts next is not understood")]
+    #[error("cannot determine which entry {loader} starts next")]
     UnknownDefault { loader: &'static str },
-    #[error("{loader}'s entry has a line that is not understood: {line}")]
+    #[error("{loader}'s entry has a line that is not supported: {line}")]
     UnknownLine { loader: &'static str, line: String },
-    #[error("{file} is not known to lie in {}", directory.display())]
+    #[error("cannot verify that the boot loader's {file} is in {}", directory.display())]
     Elsewhere { file: String, directory: PathBuf },
     #[error("the mount table cannot be read: {0}")]
     MountTable(#[source] io::Error),
     #[error(transparent)]
     Untrusted(#[from] Untrusted),
-    #[error("whether Secure Boot is on cannot be determined: efivarfs is not mounted")]
+    #[error("cannot determine whether Secure Boot is enabled: efivarfs is not mounted")]
     NoEfivars,
 }

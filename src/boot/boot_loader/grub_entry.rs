@@ -1,22 +1,23 @@
-//! One entry of GRUB's menu, read so that nothing in it is skipped: every command is one of those
-//! that `grub-mkconfig` writes, and every word is plain.
+//! A strict parser for the body of one GRUB menu entry. It accepts only the commands that
+//! `grub-mkconfig` generates, with literal arguments, so that nothing that affects the boot is
+//! overlooked.
 
 use super::error::LoaderError;
 
-/// What an entry starts, in GRUB's own words.
+/// The kernel, initrd and command line of a GRUB entry, with paths as GRUB sees them.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Start {
-    /// The path of the kernel in its file system.
+    /// The kernel's path, relative to the root of its file system.
     pub kernel: String,
-    /// The path of the initrd there.
+    /// The initrd's path, on the same file system as the kernel.
     pub initrd: String,
-    /// The kernel's command line, as GRUB hands it over.
+    /// The kernel command line as GRUB passes it, including `BOOT_IMAGE=`.
     pub options: String,
-    /// The id of the file system.
+    /// The UUID of the file system that holds the kernel and initrd.
     pub file_system: String,
 }
 
-/// Commands that change nothing of what is started.
+/// GRUB commands that do not affect the kernel, initrd or command line.
 const ASIDE: [&str; 8] = [
     "echo",
     "export",
@@ -27,13 +28,13 @@ const ASIDE: [&str; 8] = [
     "recordfail",
     "savedefault",
 ];
-/// Ubuntu's cloud images start the kernel without an initrd, and with one after a boot that has failed so.
-/// The latter needs nobody who tries again: it is the way that counts.
+/// Opens the fallback branch in Ubuntu's cloud images, which first boot without an initrd and use
+/// one only after that has failed. We follow this branch, because it works without a retry.
 const WITH_INITRD: &str = "if [ \"${initrdfail}\" = 1 ]; then";
-/// Letters that GRUB's language gives a meaning.
+/// Characters that have a special meaning in GRUB's script language.
 const SPECIAL: &str = "\\'\"$;&|<>{}()#*?[]~";
 
-/// `commands`: the lines of the entry.
+/// Parses the lines of a GRUB entry's body.
 pub(super) fn start(commands: &[String]) -> Result<Start, LoaderError> {
     let mut read = Reading::default();
     for line in commands {
@@ -53,19 +54,20 @@ struct Reading {
     initrd: Option<String>,
     options: String,
     file_system: Option<String>,
-    /// It is found, whichever way GRUB goes.
+    /// Whether every branch so far runs a `search` for the boot file system.
     found: bool,
-    /// The conditions that are open.
+    /// The stack of enclosing `if` blocks.
     conditions: Vec<Condition>,
 }
 
-/// An `if` that is not closed yet: in which of its branches the file system is searched for.
+/// An open `if` block in a GRUB entry.
 #[derive(Default)]
 struct Condition {
+    /// Whether the `then` and the `else` branch each run a `search` for the boot file system.
     found: [bool; 2],
-    /// `else` has been.
+    /// Whether the parser is in the `else` branch.
     turned: bool,
-    /// It is [`WITH_INITRD`].
+    /// Whether the block's condition is [`INITRD_FALLBACK_CONDITION`].
     with_initrd: bool,
 }
 
@@ -97,10 +99,10 @@ impl Reading {
             }
             "search" => self.search(rest),
             "linux" | "linuxefi" if sure && self.kernel.is_none() => self.linux(rest),
-            // The same kernel: what differs is what it is told.
+            // The branch without an initrd may load the same kernel with other options.
             "linux" if without_initrd && rest.first().copied() == self.kernel.as_deref() => Ok(()),
             "initrd" | "initrdefi" if sure && self.initrd.is_none() => self.initrd(rest),
-            // A search follows, and has the last word.
+            // Harmless before `search`, which overrides `root`.
             "set" if sets(rest, "root=") && self.file_system.is_none() => Ok(()),
             "set" if sets(rest, "gfxpayload=") => Ok(()),
             word if word.starts_with('#') => Ok(()),
@@ -109,7 +111,8 @@ impl Reading {
         }
     }
 
-    /// Whichever branch GRUB takes, it is to find the same one; before it loads anything.
+    /// Parses a `search` command. All branches must search for the same UUID, before the kernel is
+    /// loaded.
     fn search(&mut self, words: &[&str]) -> Result<(), LoaderError> {
         let wanted = words.contains(&"--fs-uuid") && words.contains(&"--set=root");
         let id = words.last().filter(|id| wanted && is_plain(id) && !id.starts_with('-'));
@@ -156,7 +159,8 @@ impl Reading {
     }
 }
 
-/// `if [ … ]; then insmod x; insmod y; fi`
+/// Accepts a one-line `if` that runs only ignored commands, such as `if [ … ]; then insmod x;
+/// insmod y; fi`.
 fn aside(line: &str) -> Result<(), LoaderError> {
     let parts = line.split(';').skip(1).map(str::trim);
     let parts = parts.map(|part| part.strip_prefix("then ").unwrap_or(part));
@@ -173,12 +177,12 @@ fn sets(words: &[&str], variable: &str) -> bool {
     matches!(words, [word] if word.starts_with(variable) && is_one(word))
 }
 
-/// Whether a line is one command, with nothing behind it.
+/// Returns whether a line is a single command, without `;`, `&` or `|`.
 fn is_one(line: &str) -> bool {
     !line.contains([';', '&', '|'])
 }
 
-/// `if [ … ]; then`, and nothing behind it.
+/// Returns whether a line has the form `if [ … ]; then` with no further command.
 fn ends_with_then(line: &str) -> bool {
     line.strip_suffix("then").and_then(|line| line.trim_end().strip_suffix(';')).is_some_and(is_one)
 }
@@ -281,7 +285,7 @@ mod tests {
         {
             let kept = ENTRY.lines().filter(|line| !line.contains(missing)).collect::<Vec<_>>();
             let said = read(&kept.join("\n")).unwrap_err().to_string();
-            assert!(said.starts_with("GRUB's entry does not say"), "{missing}: {said}");
+            assert!(said.starts_with("GRUB's entry does not specify"), "{missing}: {said}");
         }
     }
 }

@@ -1,5 +1,6 @@
-//! GRUB's variables that outlive a boot (`grub-editenv`): a file of exactly 1024 bytes, in place of which
-//! GRUB itself writes at boot.
+//! Reads and writes GRUB's environment block (`grubenv`, see `grub-editenv`), which holds variables
+//! that persist across boots. The file is exactly 1024 bytes long, because GRUB overwrites it in
+//! place at boot.
 
 use std::{fs, io, path::Path};
 
@@ -7,23 +8,25 @@ use lockkeeper_host::state_file;
 
 const HEADER: &str = "# GRUB Environment Block\n";
 const SIZE: usize = 1024;
-/// The entry for the next boot alone.
+/// The GRUB variable that selects the entry for the next boot only.
 pub(crate) const ONCE: &str = "next_entry";
-/// The entry for all others, where the menu asks for it.
+/// The GRUB variable that selects the default entry, if the menu uses `GRUB_DEFAULT=saved`.
 pub(crate) const DEFAULT: &str = "saved_entry";
-/// The entry whose kernel or initrd GRUB found damaged: our entries set it.
+/// The variable that lockkeeper's GRUB entries set when a slot's kernel or initrd fails its
+/// checksum.
 pub(crate) const DAMAGED: &str = "lockkeeper_damaged";
 
-/// The value of a variable; empty when it is not set, or there is no file.
+/// Returns the value of a GRUB variable; empty if it is unset or the file does not exist.
 pub fn get(file: &Path, name: &str) -> io::Result<String> {
     Ok(value(&read(file)?, name).to_owned())
 }
 
-/// Sets variables durably, an empty value for none: written beside the old file, renamed over it, and
-/// read back.
+/// Sets GRUB variables durably: replaces the file atomically and reads it back. An empty value
+/// unsets a variable.
 ///
 /// # Errors
-/// When the file is not one of GRUB's, has no room, or does not say afterwards what it should.
+/// If the file is not a GRUB environment block, the block is full, or a value reads back
+/// differently.
 pub fn set(file: &Path, values: &[(&str, &str)]) -> io::Result<()> {
     let mut text = read(file)?;
     for (name, value) in values {
@@ -33,7 +36,7 @@ pub fn set(file: &Path, values: &[(&str, &str)]) -> io::Result<()> {
     let written = read(file)?;
     match values.iter().find(|(name, wanted)| value(&written, name) != *wanted) {
         None => Ok(()),
-        Some((name, _)) => Err(odd(&format!("{name} was not kept"))),
+        Some((name, _)) => Err(odd(&format!("{name} has a different value after it was written"))),
     }
 }
 
@@ -44,13 +47,13 @@ fn odd(what: &str) -> io::Error {
 fn read(file: &Path) -> io::Result<String> {
     match fs::read_to_string(file) {
         Ok(text) if text.len() == SIZE && text.starts_with(HEADER) => Ok(text),
-        Ok(_) => Err(odd("it is not a block of GRUB's variables")),
+        Ok(_) => Err(odd("it is not a GRUB environment block")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(HEADER.to_owned()),
         Err(error) => Err(error),
     }
 }
 
-/// The value of a variable in the text of such a file; empty when it is not set.
+/// Returns the value of a variable in the text of an environment block; empty if it is unset.
 pub(super) fn value<'a>(text: &'a str, name: &str) -> &'a str {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     pairs.into_iter().find(|(known, _)| *known == name).map_or("", |(_, value)| value)
@@ -71,7 +74,7 @@ fn with(text: &str, name: &str, value: &str) -> String {
 
 fn padded(text: &str) -> io::Result<String> {
     let text = text.trim_end_matches('#');
-    let room = SIZE.checked_sub(text.len()).ok_or_else(|| odd("there is no room in it"))?;
+    let room = SIZE.checked_sub(text.len()).ok_or_else(|| odd("the environment block is full"))?;
     Ok(text.to_owned() + &"#".repeat(room))
 }
 

@@ -1,7 +1,7 @@
-//! One line of GRUB's language (GRUB manual, "Writing full configuration files directly"), as far as
-//! menus need it.
+//! Tokenizes single lines of GRUB's script language (GRUB manual, "Writing full configuration files
+//! directly"), as far as parsing menus requires.
 
-/// A word, without its quotes.
+/// One word of a GRUB script line, with its quotes removed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Word {
     pub text: String,
@@ -9,14 +9,14 @@ pub(super) struct Word {
 }
 
 impl Word {
-    /// A word of the language itself: none of it is quoted.
+    /// Returns whether this token is exactly `text` and unquoted, as a keyword or operator must be.
     pub fn is(&self, text: &str) -> bool {
         !self.quoted && self.text == text
     }
 }
 
-/// The words of a line without its comment; a semicolon is a word of its own. `None` where a quotation
-/// does not end.
+/// Splits a line into tokens and drops its comment; a semicolon is a separate token. Returns `None`
+/// for an unterminated quote or escape.
 pub(super) fn words(line: &str) -> Option<Vec<Word>> {
     let mut words = Vec::new();
     let mut word: Option<Word> = None;
@@ -54,7 +54,7 @@ pub(super) fn words(line: &str) -> Option<Vec<Word>> {
     quote.is_none().then_some(words)
 }
 
-/// How many conditions a line opens, and how many it closes.
+/// Returns how many `if` blocks a line opens and how many it closes.
 pub(super) fn conditions(words: &[Word]) -> (u32, u32) {
     let (mut opened, mut closed) = (0, 0);
     let mut begins = true;

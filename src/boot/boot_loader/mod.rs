@@ -1,5 +1,5 @@
-//! What the boot loader will start next, read from its own files. Nothing of it is run, and what is not
-//! understood is not guessed.
+//! Determines what GRUB or systemd-boot will start next by parsing its files. Nothing is executed,
+//! and a configuration that is not fully understood yields no result rather than a guess.
 
 use std::{
     fs,
@@ -24,29 +24,28 @@ mod grub_line;
 mod systemd_boot;
 mod variables;
 
-/// Where the partition of the firmware, or that of the loader, may be mounted.
+/// The possible mount points of the EFI system partition or the boot loader's partition.
 const PARTITIONS: [&str; 3] = ["efi", "boot", "boot/efi"];
-/// Where the kernel shows the firmware's variables.
+/// The mount point of efivarfs.
 const VARIABLES: &str = "sys/firmware/efi/efivars";
-/// The firmware's own notes.
+/// The vendor GUID of the global UEFI variables, such as `BootNext` and `SecureBoot`.
 const FIRMWARE: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
-/// Which kind of loader has started the kernel (x86 only), with its version in the low four bits.
+/// The sysctl that identifies the boot loader that started the kernel (x86 only). The low four bits
+/// are the loader's version.
 pub(crate) const LOADER_TYPE: &str = "proc/sys/kernel/bootloader_type";
 const SYSLINUX: u32 = 3;
 
-/// What the boot loader would start.
+/// The kernel, initrd and command line that the boot loader would start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// The kernel's file.
     pub kernel: PathBuf,
-    /// The initrd's file.
     pub initrd: PathBuf,
-    /// The kernel's command line.
     pub options: String,
 }
 
-/// All that the boot loader would start next, of files that are root's alone.
+/// Returns the kernel, initrd and command line of the next boot. Fails if users other than root can
+/// modify the kernel or initrd.
 pub fn next_start(layout: &Layout) -> Result<Start, LoaderError> {
     match variable(layout, "LoaderInfo") {
         Some(loader) if loader.starts_with("systemd-boot") => start_of_systemd_boot(layout),
@@ -56,8 +55,9 @@ pub fn next_start(layout: &Layout) -> Result<Start, LoaderError> {
     }
 }
 
-/// GRUB puts the kernel's path first. SYSLINUX does the same, and has a number of its own
-/// (`Documentation/arch/x86/boot.rst` of the kernel).
+/// Returns whether the kernel was probably started by GRUB, which puts `BOOT_IMAGE=` first on the
+/// command line. SYSLINUX does so too, but has its own loader type (the kernel's
+/// `Documentation/arch/x86/boot.rst`).
 fn looks_like_grub(layout: &Layout) -> bool {
     let read = |path: &str| fs::read_to_string(layout.at(path)).unwrap_or_default();
     let kind = read(LOADER_TYPE).trim().parse::<u32>().ok();
@@ -89,8 +89,9 @@ fn start_of_systemd_boot(layout: &Layout) -> Result<Start, LoaderError> {
     Ok(Start { kernel: file(&kernel)?, initrd: file(&initrd)?, options })
 }
 
-/// The file below `folder` that a boot loader finds as `named` on the file system that `on` tells: a
-/// property that udev knows, and its value.
+/// Translates `loader_path`, a path as the boot loader sees it, into a file below `dir`.
+/// `file_system_property` is a udev property and value that identify the file system from which the
+/// loader reads.
 fn locate(
     layout: &Layout,
     folder: &Path,
@@ -111,17 +112,17 @@ fn locate(
     Ok(trusted_file(layout.root(), &path)?)
 }
 
-/// A request that only a boot through the firmware carries out.
+/// A pending request to the firmware, which a kexec would skip.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FirmwareRequest {
-    #[error("the firmware has a choice for one boot (BootNext)")]
+    #[error("the firmware has a one-shot boot entry set (BootNext)")]
     BootNext,
-    #[error("the firmware is asked for something in the next boot (OsIndications)")]
+    #[error("a firmware action is requested for the next boot (OsIndications)")]
     OsIndications,
 }
 
-/// What the firmware is to do with the next boot itself, if there is something.
+/// Returns the request that the firmware is due to handle on the next boot, if any.
 #[must_use]
 pub(crate) fn asked_of_firmware(layout: &Layout) -> Option<FirmwareRequest> {
     let read = |name: &str| {
@@ -131,35 +132,36 @@ pub(crate) fn asked_of_firmware(layout: &Layout) -> Option<FirmwareRequest> {
     if read("BootNext").is_some() {
         return Some(FirmwareRequest::BootNext);
     }
-    // Four bytes of attributes come first.
+    // An efivarfs file starts with four bytes of attributes.
     let wishes = read("OsIndications")?;
     let any = wishes.get(4..).is_none_or(|bits| bits.iter().any(|bits| *bits != 0));
     any.then_some(FirmwareRequest::OsIndications)
 }
 
-/// Was the machine started by UEFI, and not by BIOS?
+/// Returns whether the machine booted through UEFI rather than BIOS.
 #[must_use]
 pub fn is_uefi(layout: &Layout) -> bool {
     layout.at("sys/firmware/efi").exists()
 }
 
-/// Does the firmware start only what is signed (Secure Boot)?
+/// Returns whether Secure Boot is enabled.
 ///
 /// # Errors
-/// When that cannot be determined.
+/// If the machine uses UEFI but efivarfs is not mounted.
 pub fn is_secure_boot(layout: &Layout) -> Result<bool, LoaderError> {
     let folder = layout.at(VARIABLES);
     let is_read = fs::read_dir(&folder).is_ok_and(|mut all| all.next().is_some());
     if is_uefi(layout) && !is_read {
         return Err(LoaderError::NoEfivars);
     }
-    // Four bytes of attributes come first. Firmware without that variable knows no Secure Boot.
+    // The value follows four bytes of attributes. Firmware without this variable does not support
+    // Secure Boot.
     let value = fs::read(folder.join(format!("SecureBoot-{FIRMWARE}")));
     Ok(value.is_ok_and(|value| value.get(4) != Some(&0)))
 }
 
-/// Where the loader that has started the system below `root` has its choices. `own`: the machine's own system, with
-/// GRUB's files.
+/// Returns the variable store of the boot loader that started the system at `root`. `base_system`
+/// is the root directory that contains GRUB's files.
 #[must_use]
 pub fn choices(root: &Path, own: &Path) -> Choices {
     let loader = variable_below(root, "LoaderInfo");
@@ -170,7 +172,7 @@ pub fn choices(root: &Path, own: &Path) -> Choices {
     }
 }
 
-/// The device with systemd-boot's own partition, as udev names it, if the loader has said which it is.
+/// Returns the udev device path of systemd-boot's partition, if systemd-boot has reported it.
 #[must_use]
 pub fn partition(layout: &Layout) -> Option<PathBuf> {
     let id = variable(layout, "LoaderDevicePartUUID")?.to_lowercase();
@@ -178,20 +180,21 @@ pub fn partition(layout: &Layout) -> Option<PathBuf> {
     is_plain.then(|| Path::new("/dev/disk/by-partuuid").join(id))
 }
 
-/// The first entry of systemd-boot's menu, by its file's name: what is started when nothing is chosen.
+/// Returns the file name of the first entry in systemd-boot's menu, which boots if no default is
+/// set.
 #[must_use]
 pub fn first_entry(entries_folder: &Path) -> Option<String> {
     systemd_boot::first(&entries(entries_folder)?)
 }
 
-/// The loader that has started this system, if it has left its name, and that is not GRUB's.
+/// Returns the name that the boot loader reported in `LoaderInfo`, unless it is GRUB.
 #[must_use]
 pub fn other_than_grub(layout: &Layout) -> Option<String> {
     variable(layout, "LoaderInfo").filter(|loader| !loader.starts_with("GRUB"))
 }
 
-/// The release of the kernel that the next boot will start, where that can be told: systemd-boot with
-/// plain entries, or GRUB with the menu that `grub-mkconfig` writes.
+/// Returns the release of the kernel that the next boot will start, if it can be determined.
+/// Supports systemd-boot with plain entries, and GRUB with a menu generated by `grub-mkconfig`.
 #[must_use]
 pub fn next_kernel(layout: &Layout) -> Option<String> {
     match variable(layout, "LoaderInfo") {
@@ -207,15 +210,16 @@ fn of_grub(layout: &Layout) -> Option<String> {
     path.rsplit('/').next()?.strip_prefix("vmlinuz-").map(str::to_owned)
 }
 
-/// GRUB's menu, and its variables.
+/// Reads GRUB's menu and environment block.
 fn grub_files(layout: &Layout) -> Option<(String, String)> {
-    // Where there are entries of the Boot Loader Specification, another loader may be in use.
+    // A `loader` directory (Boot Loader Specification) suggests that another boot loader may be in
+    // use.
     if PARTITIONS.iter().any(|place| layout.at(place).join("loader").exists()) {
         return None;
     }
     let read = |path: &str| fs::read_to_string(layout.at(path));
     let menu = read("boot/grub/grub.cfg").ok()?;
-    // There need not be one.
+    // GRUB's environment block is optional.
     let variables = read("boot/grub/grubenv").unwrap_or_default();
     Some((menu, variables))
 }
@@ -225,8 +229,9 @@ fn of_systemd_boot(layout: &Layout) -> Option<String> {
     systemd_boot::kernel(&entries, &said)
 }
 
-/// Where its partition is mounted. In two places, or with whole images among its entries, the order is not
-/// in the files that are read here.
+/// Returns the mount point of systemd-boot's partition. Returns `None` if there are entries in
+/// several places or unified kernel images, because the files read here then do not determine the
+/// menu order.
 fn place_of_systemd_boot(layout: &Layout) -> Option<&'static str> {
     let has_entries = |place: &&str| layout.at(place).join("loader/entries").exists();
     let mut places = PARTITIONS.into_iter().filter(has_entries);
@@ -235,7 +240,7 @@ fn place_of_systemd_boot(layout: &Layout) -> Option<&'static str> {
     images.next().is_none().then_some(place)
 }
 
-/// Names and texts of its entries, and what else it goes by.
+/// Reads systemd-boot's entries as (file name, contents), and the settings that select among them.
 fn systemd_boot_files(layout: &Layout, place: &str) -> Option<(Vec<(String, String)>, Said)> {
     let folder = layout.at(place);
     let said = Said {
@@ -247,13 +252,13 @@ fn systemd_boot_files(layout: &Layout, place: &str) -> Option<(Vec<(String, Stri
     Some((entries(&folder.join("loader/entries"))?, said))
 }
 
-/// Names and texts of all entries; `None` when one cannot be read.
+/// Reads all boot entries in `dir` as (file name, contents); `None` if any is unreadable.
 fn entries(folder: &Path) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).ok()? {
         let entry = entry.ok()?;
         let name = entry.file_name().into_string().ok()?;
-        // The specification has it so, in lower case.
+        // The Boot Loader Specification requires a lower-case `.conf` suffix.
         if entry.path().extension().is_some_and(|ending| ending == "conf") {
             all.push((name, fs::read_to_string(entry.path()).ok()?));
         }
@@ -261,7 +266,7 @@ fn entries(folder: &Path) -> Option<Vec<(String, String)>> {
     Some(all)
 }
 
-/// A variable that loader and system have for each other.
+/// Reads an EFI variable of the Boot Loader Interface.
 fn variable(layout: &Layout, name: &str) -> Option<String> {
     variable_below(layout.root(), name)
 }
@@ -276,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    /// A system in a folder.
+    /// A fake root file system in a temporary directory.
     struct System(tempfile::TempDir);
 
     impl System {
@@ -316,7 +321,7 @@ mod tests {
         for (started, kind) in [("initrd=x root=x", "33"), ("BOOT_IMAGE=/vmlinuz root=x", "50")] {
             system.write("proc/cmdline", started.as_bytes());
             system.write(LOADER_TYPE, kind.as_bytes());
-            assert_eq!(why(), "GRUB has not started this kernel");
+            assert_eq!(why(), "the running kernel was not started by GRUB");
         }
         system.write(LOADER_TYPE, b"114\n");
         assert!(why().contains("cannot be read"));
@@ -324,7 +329,7 @@ mod tests {
         assert!(why().contains("mount table"));
         system.write("proc/self/mountinfo", TABLE.as_bytes());
         system.write("sys/class/block/sda2/dev", b"8:2\n");
-        assert!(why().ends_with("is not known to lie in /boot"));
+        assert!(why().ends_with("is in /boot"));
         system.write("run/udev/data/b8:2", b"E:ID_FS_UUID=ab-cd\n");
         assert!(why().contains("cannot be looked at"));
         for file in ["boot/vmlinuz-6.1", "boot/initrd.img-6.1"] {
@@ -336,7 +341,8 @@ mod tests {
             options: "BOOT_IMAGE=/@/boot/vmlinuz-6.1 root=x ro".to_owned(),
         };
         assert_eq!(next_start(&layout).unwrap(), start);
-        // Another file system is mounted there; it is another subvolume; it is another disk.
+        // Three mismatches: a file system mounted over `/boot`, another subvolume, and another
+        // disk.
         let over = format!("{TABLE}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
         for (path, content) in [
             ("proc/self/mountinfo", &*over),
@@ -345,11 +351,11 @@ mod tests {
         ] {
             let before = fs::read(system.path(path)).unwrap();
             system.write(path, content.as_bytes());
-            assert!(why().ends_with("is not known to lie in /boot"), "{content}");
+            assert!(why().ends_with("is in /boot"), "{content}");
             system.write(path, &before);
         }
         system.write("boot/grub/grub.cfg", MENU.replace("/boot/vm", "/boot/../boot/vm").as_bytes());
-        assert!(why().ends_with("is not known to lie in /boot"));
+        assert!(why().ends_with("is in /boot"));
         system.write("boot/grub/grub.cfg", MENU.as_bytes());
         assert_eq!(next_start(&layout).unwrap(), start);
         let writable = fs::Permissions::from_mode(0o666);
@@ -375,7 +381,7 @@ mod tests {
         for file in ["efi/token/6.1/linux", "efi/token/6.1/initrd"] {
             system.write(file, b"");
         }
-        assert!(why().ends_with("is not known to lie in /efi"));
+        assert!(why().ends_with("is in /efi"));
         system.write("run/udev/data/b8:1", b"E:ID_PART_ENTRY_UUID=ab-cd\n");
         let start = Start {
             kernel: system.path("efi/token/6.1/linux"),
@@ -384,7 +390,7 @@ mod tests {
         };
         assert_eq!(next_start(&layout).unwrap(), start);
         system.set("LoaderInfo", "rEFInd");
-        assert_eq!(why(), "rEFInd is not known");
+        assert_eq!(why(), "the boot loader rEFInd is not supported");
     }
 
     #[test]
@@ -431,7 +437,7 @@ mod tests {
         let entry = |release| format!("version {release}\nlinux /token/{release}/linux\n");
         write("boot/efi/loader/entries/token-6.1.0-2.conf", entry("6.1.0-2").as_bytes());
         write("boot/efi/loader/entries/token-6.1.0-3.conf", entry("6.1.0-3").as_bytes());
-        assert_eq!(next_kernel(&layout), None, "which of the two loaders is not known");
+        assert_eq!(next_kernel(&layout), None, "the active boot loader is ambiguous");
         assert_eq!(other_than_grub(&layout), None);
         set("LoaderInfo", "systemd-boot 252.39-1~deb12u1");
         assert!(other_than_grub(&layout).is_some());

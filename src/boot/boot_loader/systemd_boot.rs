@@ -1,5 +1,5 @@
-//! systemd-boot's menu: entries of the Boot Loader Specification, `loader.conf(5)`, and the variables
-//! of the firmware (Boot Loader Interface).
+//! Finds the entry that systemd-boot will boot, given its entries (Boot Loader Specification),
+//! `loader.conf(5)` and its EFI variables (Boot Loader Interface).
 
 use std::cmp::{Ordering, Reverse};
 
@@ -7,44 +7,44 @@ use lockkeeper_core::{glob::any_matches, packages::deb_version};
 
 use super::error::LoaderError;
 
-/// What is not in the entries.
+/// The settings outside the entry files that determine which entry systemd-boot selects.
 #[derive(Debug, Default)]
 pub(super) struct Said {
-    /// `loader.conf`.
+    /// The contents of `loader.conf`.
     pub config: String,
-    /// `LoaderEntryOneShot`, for the next boot.
+    /// The EFI variable `LoaderEntryOneShot`: the entry for the next boot only.
     pub once: Option<String>,
-    /// `LoaderEntryDefault`.
+    /// The EFI variable `LoaderEntryDefault`, which overrides the default in `loader.conf`.
     pub default: Option<String>,
-    /// `LoaderEntryLastBooted`.
+    /// The EFI variable `LoaderEntryLastBooted`, used when the default is `@saved`.
     pub last: Option<String>,
 }
 
-/// What an entry starts. Paths are those of its own file system.
+/// The kernel, initrd and command line of a systemd-boot entry. Paths are relative to the root of
+/// the entry's partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Start {
-    /// The kernel.
     pub kernel: String,
-    /// Its initrd.
     pub initrd: String,
-    /// Its command line.
     pub options: String,
 }
 
-/// Fields of an entry that people or the menu's order make use of.
+/// Entry fields that serve only for display or menu order.
 const ASIDE: [&str; 5] = ["title", "version", "machine-id", "sort-key", "architecture"];
 
-/// The release of the kernel that is started when nobody is at the menu. `files`: the entries'
-/// names and texts.
+/// Returns the release of the kernel that systemd-boot starts on an unattended boot. `files` holds
+/// the entries as (file name, contents).
 pub(super) fn kernel(files: &[(String, String)], said: &Said) -> Option<String> {
     let chosen = chosen(files, said)?;
     let release = chosen.field("version");
-    // What calls itself so is that kernel only if it lies where kernel-install has put it.
+    // Trust the `version` field only if the kernel is in the directory that kernel-install uses for
+    // that version.
     let place = chosen.field("linux").split('/').any(|part| part == release);
     (place && !release.is_empty()).then(|| release.to_owned())
 }
 
-/// All that is started when nobody is at the menu, if each field of its entry is understood.
+/// Returns the kernel, initrd and command line that systemd-boot starts on an unattended boot, if
+/// every field of the entry is understood.
 pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, LoaderError> {
     if said.once.is_some() {
         return Err(LoaderError::SystemdBootOneShot);
@@ -76,14 +76,15 @@ pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, Lo
     }
 }
 
-/// The name of the entry that its menu has first.
+/// Returns the file name of the first entry in systemd-boot's menu.
 pub(super) fn first(files: &[(String, String)]) -> Option<String> {
     let entries = files.iter().map(|(name, text)| Entry { name, text });
     entries.min_by(Entry::order).map(|entry| entry.name.to_owned())
 }
 
 fn chosen<'a>(files: &'a [(String, String)], said: &Said) -> Option<Entry<'a>> {
-    // A count of tries in a name changes the order, and with it from boot to boot.
+    // Give up on boot counters (`+N` in a file name): they can change the menu order from boot to
+    // boot.
     if files.iter().any(|(name, _)| name.contains('+')) {
         return None;
     }
@@ -119,8 +120,8 @@ impl Entry<'_> {
         field(self.text, name).unwrap_or_default()
     }
 
-    /// As the specification orders a menu: those with a key first, by key and machine; then the
-    /// newest first.
+    /// Compares entries in the menu order of the Boot Loader Specification: entries with a sort key
+    /// first, by key and machine id, then the newest version first.
     fn order(&self, other: &Self) -> Ordering {
         let keys = |entry: &Self| {
             let key = entry.field("sort-key").to_owned();
@@ -139,7 +140,7 @@ impl Entry<'_> {
     }
 }
 
-/// `name   value`, one a line.
+/// Returns the value of a field in a file with one `name value` pair per line.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
     pairs.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value.trim())
@@ -215,7 +216,7 @@ mod tests {
         let id = "systemd.machine_id=0123456789abcdef0123456789abcdef";
         assert_eq!(read.options, format!("root=/dev/sda1 ro quiet {id}"));
         let once = Said { once: Some("x.conf".to_owned()), ..Said::default() };
-        assert!(start(&entries(), &once).unwrap_err().to_string().contains("for one boot"));
+        assert!(start(&entries(), &once).unwrap_err().to_string().contains("one-shot entry"));
         for more in ["devicetree /x.dtb", "uki /x.efi", "initrd /ucode.img", "linux /x", "profile"]
         {
             let with = |(name, text): (String, String)| (name, format!("{text}\n{more}\n"));
@@ -235,6 +236,6 @@ mod tests {
         assert_eq!(kernel(&moved, &Said::default()), None);
         let mut first = entries();
         first[2].1 = first[2].1.replace("sort-key   debian", "sort-key   arch");
-        assert_eq!(kernel(&first, &Said::default()).as_deref(), Some(EARLIER), "by its key");
+        assert_eq!(kernel(&first, &Said::default()).as_deref(), Some(EARLIER), "the sort key outranks the version");
     }
 }
