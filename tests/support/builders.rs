@@ -1,4 +1,4 @@
-//! Builders for tests of the core: plans, policies, instants, and a state for every phase.
+//! Builders for tests of the core crate: plans, policies, instants, and agent states in any phase.
 
 use std::time::Duration;
 
@@ -21,27 +21,27 @@ use lockkeeper_core::{
     window::{Schedule, Window},
 };
 
-/// 2026-03-04 03:00 UTC, a Wednesday: inside the window of [`nightly`].
+/// 2026-03-04 03:00 UTC, a Wednesday, in Unix seconds: inside the window of [`nightly_schedule`].
 pub const NIGHT: i64 = 1_772_593_200;
-/// Nine hours later: outside of it.
+/// Noon on the same day as [`NIGHT`]: outside the nightly maintenance window.
 pub const NOON: i64 = NIGHT + 9 * 3600;
 
-/// Seconds since 1970 as an instant.
+/// Converts Unix seconds to a timestamp.
 pub fn wall(secs: i64) -> Timestamp {
     Timestamp::from_second(secs).unwrap()
 }
 
-/// An instant: wall clock in seconds since 1970, monotonic clock in milliseconds.
+/// Builds an instant from wall-clock Unix seconds and monotonic milliseconds.
 pub fn now(wall_secs: i64, mono: u64) -> Now {
     Now { wall: wall(wall_secs), mono: Mono(mono) }
 }
 
-/// The `n`th boot.
+/// Returns a distinct boot id for each `n`.
 pub fn boot(n: u32) -> BootId {
     BootId(format!("boot-{n}"))
 }
 
-/// The `n`th plan: `n` + 1 packages.
+/// Returns a distinct package plan for each `n`, with `n` + 1 packages.
 pub fn plan(n: u32) -> Plan {
     let package = |p: u32| PackageChange {
         name: format!("package-{p}"),
@@ -55,13 +55,14 @@ pub fn plan(n: u32) -> Plan {
     Plan::new((0..=n).map(package).collect()).unwrap()
 }
 
-/// The `n`th system.
+/// Returns a distinct system image plan for each `n`.
 pub fn image(n: u32) -> Plan {
     let sha256 = format!("{n:064x}");
     Plan::of_image(SystemImage { version: format!("1.{}", n + 1), sha256, size: 1000 })
 }
 
-/// 02:00 to 06:00 UTC every day, not begun in the last 15 minutes.
+/// Returns a daily maintenance window from 02:00 to 06:00 UTC; no cycle starts in its last 15
+/// minutes.
 pub fn nightly() -> Schedule {
     let days = [
         Weekday::Monday,
@@ -87,10 +88,11 @@ pub fn nightly() -> Schedule {
     }
 }
 
-/// The rules that plans are chosen by.
+/// The id of the package selection rules that the test policy and staged plans share.
 pub const CHOICE: &str = "distribution";
 
-/// The shipped delays, with acting on and the window of [`nightly`].
+/// Returns a policy with the default delays, updates enabled, and the window of
+/// [`nightly_schedule`].
 pub fn policy(node: &str) -> Policy {
     Policy {
         act: true,
@@ -109,7 +111,7 @@ pub fn policy(node: &str) -> Policy {
     }
 }
 
-/// A cycle for `plan`.
+/// Returns the job of a cycle that installs `plan`, or that only reboots if `plan` is `None`.
 pub fn job(plan: Option<PlanId>) -> Job {
     let reason = if plan.is_some() { "1 package(s)" } else { "kernel" };
     Job {
@@ -122,28 +124,29 @@ pub fn job(plan: Option<PlanId>) -> Job {
     }
 }
 
-/// A request to roll back `plan`, whose saved packages last for three more days.
+/// Returns a request to roll back `plan`, whose saved packages expire in three days.
 pub fn rollback_request(plan: PlanId, now: bool) -> RollbackRequest {
     let reason = "rollback of package-0, requested by alice".to_owned();
     let (at, until) = (wall(NIGHT), wall(NIGHT + 3 * 86_400));
     RollbackRequest { plan, reason, at, until, now, refused: None }
 }
 
-/// A fresh state whose next check is far away, at `at`.
+/// Returns a fresh agent state at time `at`, whose next update check is an hour away.
 pub fn quiet(at: Now) -> State {
     let mut state = State::new("nonce".to_owned(), boot(1), at);
     state.supply.next_check = at.mono.plus(Duration::from_secs(3600));
     state
 }
 
-/// [`quiet`] with the first plan staged.
+/// Returns an [`idle_state`] in which `plan(0)` is staged.
 pub fn staged(at: Now) -> State {
     let mut state = quiet(at);
     state.staged = Some(Staged { plan: plan(0), at: at.wall, choice: CHOICE.to_owned() });
     state
 }
 
-/// `state` in `phase` since its `entered`, with effect 7 running and 8 the next.
+/// Moves `state` to `phase`, with effect 7 running and 8 as the next effect id. The time of
+/// entering the phase is not changed.
 pub fn running(mut state: State, phase: Phase) -> State {
     state.phase = phase;
     state.task = Task::Running { id: EffectId(7), tries: 0, since: None };
@@ -151,7 +154,7 @@ pub fn running(mut state: State, phase: Phase) -> State {
     state
 }
 
-/// Whether `event` answers the effect that `state` waits for in its cycle.
+/// Returns whether `event` completes the cycle effect that `state` is waiting for.
 pub fn answers(state: &State, event: &Event) -> bool {
     match (event, &state.task) {
         (Event::Done { id, .. }, Task::Running { id: running, .. }) => id == running,
@@ -159,17 +162,18 @@ pub fn answers(state: &State, event: &Event) -> bool {
     }
 }
 
-/// An answer as an event.
+/// Returns the event that reports the outcome of effect `id`.
 pub fn done(id: EffectId, outcome: Outcome) -> Event {
     Event::Done { id, outcome }
 }
 
-/// The effects of a step by their words, in order.
+/// Returns the names of a step's effects, in order.
 pub fn words(step: &Step) -> Vec<&'static str> {
     step.effects.iter().map(|(_, effect)| effect.word()).collect()
 }
 
-/// Whether the effect belongs to checking and staging, not to the cycle.
+/// Returns whether the effect belongs to update preparation (check and stage) rather than to the
+/// cycle.
 pub fn is_supply(effect: &Effect) -> bool {
     matches!(effect, Effect::Check | Effect::Stage(_))
 }

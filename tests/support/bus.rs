@@ -1,4 +1,4 @@
-//! A bus of our own: a real dbus-daemon that only this test can reach.
+//! A private D-Bus bus for tests: a real `dbus-daemon` that only one test uses.
 #![expect(clippy::disallowed_methods, reason = "starts the daemon")]
 
 use std::{
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 use zbus::{Connection, connection};
 
-/// The daemon; it ends with the test.
+/// A private `dbus-daemon`, which is killed on drop.
 pub struct Bus {
     daemon: Child,
     address: String,
@@ -21,12 +21,13 @@ pub struct Bus {
 }
 
 impl Bus {
-    /// Starts a daemon that knows no services.
+    /// Starts a bus without activatable services.
     pub fn start() -> Self {
         Self::start_with(None)
     }
 
-    /// Starts a daemon that runs `program` when somebody calls `name`.
+    /// Starts a bus. If `service` is `Some((name, program))`, the bus activates `program` when
+    /// `name` is called.
     pub fn start_with(service: Option<(&str, &Path)>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = format!("unix:path={}", dir.path().join("socket").display());
@@ -46,22 +47,21 @@ impl Bus {
             .stderr(Stdio::null())
             .spawn()
             .expect("dbus-daemon is installed");
-        // It prints its address once it listens.
+        // `dbus-daemon` prints its address once it is listening.
         let mut line = String::new();
         BufReader::new(daemon.stdout.take().unwrap()).read_line(&mut line).unwrap();
         assert!(line.starts_with("unix:"), "{line}");
         Self { daemon, address, _dir: dir }
     }
 
-    /// Where it listens.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// A new connection to it.
+    /// Opens a new connection to the bus.
     pub async fn connect(&self) -> Connection {
         let connecting = connection::Builder::address(self.address.as_str()).build();
-        timeout(Duration::from_secs(20), connecting).await.expect("the bus answers").unwrap()
+        timeout(Duration::from_secs(20), connecting).await.expect("the bus accepts the connection in time").unwrap()
     }
 }
 

@@ -1,4 +1,4 @@
-//! A claim to a slot.
+//! Builds the holder entry with which a test node claims a lock slot.
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::semaphore::Holder;

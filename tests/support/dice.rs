@@ -1,9 +1,9 @@
-//! Chance that can be had again: the same seed, the same throws.
+//! A seeded random number generator for reproducible tests.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// `SplitMix64`: small, and good enough to choose test cases with.
+/// A `SplitMix64` generator: small, and good enough for choosing test cases.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -12,7 +12,8 @@ impl Dice {
         Self(seed)
     }
 
-    /// A die of its own for something that happens beside, so that neither disturbs the other.
+    /// Derives an independent generator for a concurrent task, so that neither affects the other's
+    /// sequence.
     #[must_use]
     pub fn split(&mut self) -> Self {
         Self(self.throw())
@@ -34,7 +35,7 @@ impl Dice {
         usize::try_from(self.throw() % n as u64).unwrap()
     }
 
-    /// True in so many of a hundred throws.
+    /// Returns `true` with a probability of `chance` percent.
     pub fn percent(&mut self, chance: u64) -> bool {
         self.throw() % 100 < chance
     }

@@ -1,6 +1,7 @@
-//! Real etcd members on loopback addresses of their own, with data in a temporary directory.
+//! Runs real etcd clusters for tests. Each member has its own loopback address and keeps its data
+//! in a temporary directory.
 //!
-//! `LOCKKEEPER_ETCD` names the program, to test on another version of it.
+//! Set `LOCKKEEPER_ETCD` to the path of an etcd binary to test another version.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,27 +15,28 @@ use tempfile::TempDir;
 
 use crate::wait::eventually;
 
-/// Members use fixed ports on an address no other test has, so that no port is ever fought for.
+/// Every member has a unique address, so fixed ports never collide between tests.
 pub const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const SIDE_PORT: u16 = 2381;
 
-/// A cluster that dies with this value.
+/// An etcd cluster whose members are killed on drop.
 pub struct Cluster {
     members: Vec<Member>,
-    /// How the test itself looks in, from beside.
+    /// Connection options, such as credentials, for the test's own admin clients.
     beside: Option<ConnectOptions>,
     _dir: TempDir,
 }
 
-/// What fences a member in, beyond what every member is started with.
+/// Access restrictions for an etcd member, in addition to the standard arguments.
 #[derive(Clone, Default)]
 pub struct Fence {
-    /// Arguments of etcd.
+    /// Additional command-line arguments for etcd.
     pub args: Vec<String>,
-    /// Clients have to come by TLS. The test itself still has a plain way in.
+    /// Whether clients must use TLS. The test keeps plaintext access through the admin port.
     pub tls: bool,
-    /// The test keeps the door: the member is reached beside it only.
+    /// Whether the test runs its own proxy on the client port, so that etcd listens only on the
+    /// admin port.
     pub door: bool,
 }
 
@@ -43,18 +45,18 @@ struct Member {
     address: String,
     data: PathBuf,
     cluster: String,
-    /// The network namespace it lives in, if not in this one.
+    /// The path of the member's network namespace; `None` for the test's own.
     space: Option<String>,
-    /// Further arguments.
+    /// Additional command-line arguments for etcd.
     extra: Vec<String>,
     fence: Fence,
     process: Option<Child>,
 }
 
-/// Where a member lives.
+/// The address and network namespace of an etcd member.
 pub struct Place {
     pub address: String,
-    /// Its network namespace, as a path, if it is not this one.
+    /// The path of the network namespace; `None` for the test's own.
     pub space: Option<String>,
 }
 
@@ -64,18 +66,19 @@ impl Cluster {
         Self::start_with(size, &[]).await
     }
 
-    /// The same, each member with `extra` arguments.
+    /// Starts `size` members with the `extra` arguments, and waits until they have a leader.
     pub async fn start_with(size: u8, extra: &[&str]) -> Self {
         let here = |_| Place { address: own_address(), space: None };
         Self::at((0..size).map(here).collect(), tempfile::tempdir().unwrap(), extra).await
     }
 
-    /// The same in these places, with data in `dir`.
+    /// Starts one member at each location, with data in `dir`, and waits until they have a leader.
     pub async fn at(places: Vec<Place>, dir: TempDir, extra: &[&str]) -> Self {
         Self::made(places, dir, extra, |_| Fence::default()).await
     }
 
-    /// The same, each member fenced in as its address asks for.
+    /// Starts `size` members, each with the access restrictions that `access` returns for its
+    /// address.
     pub async fn fenced(size: u8, fence: impl Fn(&str) -> Fence) -> Self {
         let here = |_| Place { address: own_address(), space: None };
         let places = (0..size).map(here).collect();
@@ -110,57 +113,55 @@ impl Cluster {
         cluster
     }
 
-    /// Client URLs of all members, running or not.
+    /// Returns the client URLs of all members, running or not.
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(Member::url).collect()
     }
 
-    /// Plain client URLs of all members, for the test's own tools.
+    /// Returns the plaintext URLs of all members, for the test's own admin tools.
     pub fn side_doors(&self) -> Vec<String> {
         self.members.iter().map(Member::side_door).collect()
     }
 
-    /// From now on the test itself has to say who it is.
+    /// Sets the credentials that the test's admin clients use from now on.
     pub fn look_in_as(&mut self, user: &str, password: &str) {
         self.beside = Some(ConnectOptions::new().with_user(user, password));
     }
 
-    /// The address of a member.
     pub fn address(&self, index: usize) -> std::net::IpAddr {
         self.members[index].address.parse().unwrap()
     }
 
-    /// Where a member takes the test's own tools.
+    /// Returns the port on which a member accepts the test's admin tools.
     pub fn side_port(&self, index: usize) -> u16 {
         self.members[index].side_port()
     }
 
-    /// Kills a member as a power cut does.
+    /// Kills a member with SIGKILL, to simulate a power cut.
     pub fn kill(&mut self, index: usize) {
         self.members[index].kill();
     }
 
-    /// Stops a member in mid-air: its connections stay, nothing answers.
+    /// Suspends a member with SIGSTOP: its connections stay open, but it does not respond.
     pub fn freeze(&self, index: usize) {
         self.members[index].signal(rustix::process::Signal::STOP);
     }
 
-    /// Lets a frozen member go on.
+    /// Resumes a frozen member.
     pub fn thaw(&self, index: usize) {
         self.members[index].signal(rustix::process::Signal::CONT);
     }
 
-    /// The process of a running member.
     pub fn pid(&self, index: usize) -> u32 {
         self.members[index].process.as_ref().unwrap().id()
     }
 
-    /// Starts a killed member again on its data.
+    /// Restarts a killed member with its existing data.
     pub fn restart(&mut self, index: usize) {
         self.members[index].spawn();
     }
 
-    /// Starts a member again as a cluster of its own, which forgets the others and keeps its data.
+    /// Restarts a member as a single-member cluster (`--force-new-cluster`) that keeps its data.
     pub async fn restart_alone(&mut self, index: usize) {
         self.kill(index);
         self.members[index].extra.push("--force-new-cluster".to_owned());
@@ -169,12 +170,13 @@ impl Cluster {
         self.ready().await;
     }
 
-    /// Adds a learner, and starts it unless it is to be one that never came.
+    /// Adds a learner and returns its index. If `start` is false, the learner is registered but
+    /// never runs.
     pub async fn add_learner(&mut self, start: bool) -> usize {
         let address = own_address();
         let peer = format!("http://{address}:{PEER_PORT}");
         let client = self.client().await;
-        // etcd refuses until its members have known each other for some seconds.
+        // etcd rejects membership changes until its members have been connected for a few seconds.
         eventually("a learner may be added", || async {
             let how = etcd_client::MemberAddOptions::new().with_is_learner();
             client.clone().member_add([peer.as_str()], Some(how)).await.ok()
@@ -199,7 +201,7 @@ impl Cluster {
         index
     }
 
-    /// The running member that leads.
+    /// Waits for a leader among the running members, and returns its index.
     pub async fn leader(&self) -> usize {
         eventually("a leader", || async {
             for (index, member) in self.members.iter().enumerate() {
@@ -221,19 +223,19 @@ impl Cluster {
         }
     }
 
-    /// A client of the first running member, to look from beside.
+    /// Connects an admin client to the first running member.
     pub async fn client(&self) -> Client {
         let running = self.members.iter().find(|m| m.process.is_some()).unwrap();
         Client::connect([running.side_door()], self.beside.clone()).await.unwrap()
     }
 
-    /// A client of one member, which does not wait for one that is gone.
+    /// Connects a client to one member, with a short timeout in case that member is down.
     pub async fn client_of(&self, index: usize) -> Client {
         let options = ConnectOptions::new().with_timeout(Duration::from_secs(1));
         Client::connect([self.members[index].url()], Some(options)).await.unwrap()
     }
 
-    /// What the member's own metrics say for lines that begin with `name`, summed up.
+    /// Returns the sum of a member's Prometheus metrics whose lines start with `name`.
     pub async fn metric(&self, index: usize, name: &str) -> f64 {
         let text = self.members[index].metrics().await;
         let values = text.lines().filter(|l| l.starts_with(name));
@@ -255,7 +257,7 @@ impl Member {
         if self.fence.tls || self.fence.door { SIDE_PORT } else { CLIENT_PORT }
     }
 
-    /// Where clients are let in.
+    /// Returns the value for etcd's `--listen-client-urls`.
     fn doors(&self) -> String {
         if self.fence.tls {
             return format!("{},{}", self.url(), self.side_door());
@@ -263,8 +265,9 @@ impl Member {
         self.side_door()
     }
 
-    /// In another namespace it dies with the thread that started it, however that dies.
-    #[expect(clippy::disallowed_methods, reason = "the test's own processes")]
+    /// Builds the command that runs etcd. In another network namespace, etcd is killed when the
+    /// spawning thread exits for any reason.
+    #[expect(clippy::disallowed_methods, reason = "tests start their own processes")]
     fn program(&self) -> Command {
         let etcd = std::env::var_os("LOCKKEEPER_ETCD").unwrap_or_else(|| "etcd".into());
         let Some(space) = &self.space else { return Command::new(etcd) };
@@ -288,7 +291,7 @@ impl Member {
             .args(["--listen-client-urls", &self.doors(), "--advertise-client-urls", &self.url()])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &self.cluster])
-            // Quick elections; they also allow leases of one second.
+            // Short election timeouts, which also make etcd accept one-second leases.
             .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
             .args(&self.extra)
             .args(&self.fence.args)
@@ -296,7 +299,7 @@ impl Member {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .expect("etcd of the package etcd-server");
+            .expect("etcd is installed (package etcd-server)");
         self.process = Some(child);
     }
 
@@ -312,7 +315,7 @@ impl Member {
         rustix::process::kill_process(rustix::process::Pid::from_child(process), signal).unwrap();
     }
 
-    /// Whether this member leads; `None` while it does not know of any leader.
+    /// Returns whether this member is the leader; `None` while it knows of no leader.
     async fn leads(&self, who: Option<&ConnectOptions>) -> Option<bool> {
         let options = who.cloned().unwrap_or_default().with_timeout(Duration::from_millis(500));
         let mut client = Client::connect([self.side_door()], Some(options)).await.ok()?;
@@ -338,10 +341,10 @@ impl Drop for Member {
     }
 }
 
-/// The addresses that members of this process have.
+/// The loopback addresses that etcd members of this process are using.
 static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// A free address in 127.0.0.0/8, made of our process id and a counter that wraps around.
+/// Allocates a free address in 127.0.0.0/8, built from the process id and a wrapping counter.
 fn own_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();

@@ -1,7 +1,8 @@
-//! What is tried with arbitrary bytes: every parser of ours that reads what came over a network, and what
-//! must hold of everything that it takes.
+//! The fuzz targets: each feeds arbitrary bytes to one of lockkeeper's parsers for network input,
+//! and checks invariants on the input that it accepts.
 //!
-//! `make fuzz` has libFuzzer look for such bytes; `tests/standalone/fuzzing.rs` tries the seeds and variations of them.
+//! `make fuzz` runs them under libFuzzer; `tests/standalone/fuzzing.rs` runs them on the seeds and
+//! on mutations of those.
 
 use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -39,8 +40,8 @@ use lockkeeper_lock::{
 use lockkeeper_publish::{Lifetimes, Publisher};
 use semver::Version;
 
-/// A channel's listing: what is taken can be written and read again, and no decision by it leads past a
-/// barrier, to a withdrawn release, or backwards unless it says so.
+/// Fuzzes a channel's release listing. An accepted listing must round-trip, and no release chosen
+/// from it may skip a barrier, be recalled, or be a downgrade that the listing does not allow.
 pub fn listing(data: &[u8]) {
     let Ok(listing) = Listing::parse(data, "stable") else { return };
     let text = serde_json::to_vec(&listing).unwrap();
@@ -79,11 +80,11 @@ fn decide(listing: &Listing, current: Option<Version>, now: Timestamp) {
         *barrier < target.version && node.current.as_ref().is_none_or(|runs| *barrier > *runs)
     };
     let barriers = listing.releases.iter().filter(|offer| offer.holds().is_some());
-    assert!(!barriers.map(|offer| &offer.version).any(passed), "a barrier was passed");
+    assert!(!barriers.map(|offer| &offer.version).any(passed), "a barrier release was skipped");
 }
 
-/// A release: what is taken can be written and read again, has nothing in it that means something to a
-/// path or a line, and allows just what it has.
+/// Fuzzes a release document. An accepted release must round-trip, have no path or line separators
+/// in its package fields, and allow exactly the packages that it lists.
 pub fn release(data: &[u8]) {
     let version = Version::new(1, 0, 0);
     let Ok(release) = Release::parse(data, &version) else { return };
@@ -106,7 +107,8 @@ pub fn release(data: &[u8]) {
     }
 }
 
-/// The index of an image: what is taken is written in just that way, and covers image and data file.
+/// Fuzzes an image's chunk index. An accepted index must serialize to the same bytes, and cover the
+/// image and the data file without gaps.
 pub fn index(data: &[u8]) {
     let Ok(index) = Index::parse(data) else { return };
     assert_eq!(index.write(), data);
@@ -125,7 +127,8 @@ pub fn index(data: &[u8]) {
     assert_eq!(end, index.packed_size());
 }
 
-/// What a server that paces answers: a node never begins where no way leads on, unless that is the newest.
+/// Fuzzes a Cincinnati update graph. A new node must never start at a dead-end version, unless that
+/// is the newest one.
 pub fn graph(data: &[u8]) {
     let Ok(graph) = Graph::parse(data) else { return };
     let beginnings = graph.next(None);
@@ -133,8 +136,8 @@ pub fn graph(data: &[u8]) {
     assert!(ends.take(2).all(|end| Some(end) == beginnings.last()));
 }
 
-/// What a server of the Omaha protocol answers: an offer is one version that stands there, and no refusal moves a
-/// terminal's cursor.
+/// Fuzzes an Omaha response. An offer must be the single version that the response names, and error
+/// messages must not contain control characters.
 pub fn omaha(data: &[u8]) {
     let said = |why: String| assert!(!why.is_empty() && !why.contains(char::is_control));
     match Response::parse(data, "{0123}") {
@@ -149,7 +152,7 @@ pub fn omaha(data: &[u8]) {
     }
 }
 
-/// The semaphore in etcd: what is taken can be written and read again.
+/// Fuzzes the lock's semaphore as stored in etcd. An accepted value must round-trip.
 pub fn slots(data: &[u8]) {
     let Ok(slots) = parse_slots(data, "/slots") else { return };
     let text = serde_json::to_vec(&slots).unwrap();
@@ -157,10 +160,11 @@ pub fn slots(data: &[u8]) {
     assert!(slots.available() <= slots.max);
 }
 
-/// What a client of FleetLock sends, and what a server of it answers.
+/// Fuzzes `FleetLock` requests and error responses.
 pub fn fleetlock(data: &[u8]) {
     if let Ok(NodeRequest { id, record: Some(record) }) = serde_json::from_slice(data) {
-        // A digest judges the record and makes a forecast of it.
+        // Building a digest message exercises both the evaluation of the node record and the
+        // forecast.
         let fleet = Fleet { machines: [(id, Machine::heard(record))].into(), ..Fleet::default() };
         let message = digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, IfEmpty::Send).unwrap();
         assert!(
@@ -183,12 +187,12 @@ pub fn fleetlock(data: &[u8]) {
     }
 }
 
-/// What Prometheus answers: nothing is taken for "no alert fires" but an answer that says so, and no reason
-/// moves a terminal's cursor.
+/// Fuzzes a Prometheus response. Only a successful response may be read as "no alert is firing",
+/// and reasons must not contain control characters.
 pub fn prometheus(data: &[u8]) {
     match alerts::judge(data, &["Watchdog".to_owned()]) {
         Ok(Evidence::No) => {
-            // What nobody asks for need not even be text.
+            // Fields that the parser ignores need not be valid UTF-8.
             let text = String::from_utf8_lossy(data);
             let value: serde_json::Value = serde_json::from_str(&text).unwrap();
             assert_eq!(value["status"], "success");
@@ -201,8 +205,8 @@ pub fn prometheus(data: &[u8]) {
     }
 }
 
-/// Keys of etcd in the shipped template of nginx's upstream: whatever is in them, what comes out are servers and nothing
-/// else.
+/// Fuzzes the etcd keys that fill the shipped nginx upstream template. No key or value may inject
+/// an extra directive.
 pub fn upstream(data: &[u8]) {
     let shipped = include_str!("../../units/usr/share/lockkeeper/confd/templates/nginx.conf.tmpl");
     let lines = String::from_utf8_lossy(data).into_owned();
@@ -219,7 +223,7 @@ pub fn upstream(data: &[u8]) {
     }
 }
 
-/// A template, of the admin's own: it ends, in a text or an error.
+/// Fuzzes an administrator's template. Rendering must terminate with either text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(body) = webhook::body(&text, &Message::test(&text, Timestamp::UNIX_EPOCH), "topic") {
@@ -233,8 +237,11 @@ pub fn template(data: &[u8]) {
     }
 }
 
-/// A channel as it is signed, where one document is edited as `data` says (which, how much goes, two bytes for
-/// the place, what comes): it is not believed, unless it says what was signed.
+/// Fuzzes signature verification by editing one document of a signed channel. The client must
+/// reject the document unless its signed content is unchanged.
+///
+/// `data` holds the document's index, the number of bytes to delete, a two-byte offset, and the
+/// bytes to insert.
 pub fn metadata(data: &[u8]) {
     thread_local! {
         static SIGNED: OnceCell<Signed> = const { OnceCell::new() };
@@ -281,10 +288,10 @@ impl Signed {
         fs::write(public.join(name), forged).unwrap();
         let believed = self.runtime.block_on(self.read(&public));
         fs::write(public.join(name), signed).unwrap();
-        // The first root is not read again by who has it.
+        // The client already trusts the first root, so it never reads that file from the channel.
         let same = forged == signed || name == "metadata/1.root.json" || is_same(forged, signed);
-        assert!(!believed || same, "{name} was believed");
-        assert!(believed || forged != signed, "{name} was not believed");
+        assert!(!believed || same, "tampered {name} was accepted");
+        assert!(believed || forged != signed, "unmodified {name} was rejected");
     }
 
     async fn read(&self, public: &Path) -> bool {
@@ -297,7 +304,8 @@ impl Signed {
     }
 }
 
-/// What is signed is what a document says, and not how that is written.
+/// Returns whether two documents have the same signed content. Signatures do not cover JSON
+/// formatting.
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     let signed = |text: &[u8]| -> Option<serde_json::Value> {
         let document: serde_json::Value = serde_json::from_slice(text).ok()?;
@@ -306,10 +314,10 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     signed(one).is_some_and(|one| Some(one) == signed(other))
 }
 
-/// A body.
+/// The entry point of a fuzz target.
 pub type Body = fn(&[u8]);
 
-/// Each of them, by its name.
+/// All fuzz targets, with their names.
 pub const ALL: [(&str, Body); 11] = [
     ("listing", listing),
     ("release", release),

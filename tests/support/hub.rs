@@ -1,4 +1,4 @@
-//! A hub on a loopback port, and clients of it.
+//! Runs a `lockkeeper-hub` server on a loopback port for tests, and creates clients for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,19 +10,19 @@ use lockkeeper_lock::{
 };
 use tokio::sync::watch;
 
-/// Rules under which nothing has to be waited for.
+/// Hub queue settings without settle time or retry delay, so that tests need not wait.
 pub const RULES: Rules = Rules {
     ticket_ttl: Duration::from_secs(60),
     settle: Duration::ZERO,
     ask_again: Duration::ZERO,
 };
 
-/// Serves `store` until the test ends; answers the URL.
+/// Serves `store` until the test ends, and returns the hub's URL.
 pub async fn serve(store: SlotStore, rules: Rules) -> String {
     serve_as(store, rules, &Hub::default(), Limits::default()).await
 }
 
-/// The same with the secrets that `hub` names.
+/// Like [`serve`], but with the secrets configured in `hub` and the given limits.
 pub async fn serve_as(store: SlotStore, rules: Rules, hub: &Hub, limits: Limits) -> String {
     let (_publish, secrets) = watch::channel(Arc::new(Secrets::load(hub).unwrap()));
     let address = "127.0.0.1:0".parse().unwrap();
@@ -33,7 +33,7 @@ pub async fn serve_as(store: SlotStore, rules: Rules, hub: &Hub, limits: Limits)
     format!("{scheme}://{address}")
 }
 
-/// How a client reaches `url`, asking often.
+/// Returns client settings for the hub at `url`, with a short poll interval.
 pub fn reach(url: &str) -> Reach {
     Reach {
         url: url.to_owned(),
@@ -45,12 +45,12 @@ pub fn reach(url: &str) -> Reach {
     }
 }
 
-/// Our own client.
+/// Returns lockkeeper's own `FleetLock` client for the hub at `url`.
 pub fn client(url: &str) -> SlotStore {
     SlotStore::FleetLock(FleetLockStore::new(&reach(url)))
 }
 
-/// The same rules, with a settle time.
+/// Returns `rules` with the given settle time.
 pub fn with_settle(rules: Rules, settle: Duration) -> Rules {
     Rules { settle, ..rules }
 }

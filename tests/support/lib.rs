@@ -6,7 +6,7 @@
     missing_docs,
     clippy::missing_panics_doc,
     clippy::must_use_candidate,
-    reason = "only tests call it"
+    reason = "only tests call these helpers"
 )]
 
 pub mod builders;

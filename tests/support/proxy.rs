@@ -1,4 +1,5 @@
-//! A way to etcd on which requests and replies meet with accidents.
+//! A TCP proxy in front of etcd that injects faults: lost replies, delayed requests, latency and
+//! dropped connections.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,47 +12,50 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// What happens to the request that has the trigger in it.
+/// The fault to inject when a request contains the trigger string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It gets through; its reply and all later ones on the connections there are do not.
+    /// The request is forwarded, but its reply and all later replies on existing connections are
+    /// dropped.
     LoseReplies,
-    /// It is kept back until [`Proxy::let_go`]; nothing after it gets through.
+    /// The request is held until [`Proxy::release_request`]; later requests on its connection are
+    /// never forwarded.
     HoldRequest,
 }
 
-/// Passes connections on. Those made after a fault has happened are sound.
+/// A fault-injecting proxy for one etcd member. Connections opened after the fault work normally.
 pub struct Proxy {
     address: SocketAddr,
     road: Arc<Road>,
     task: JoinHandle<()>,
 }
 
-/// What all connections of one client have in common.
+/// Fault state that is shared by all proxied connections of one client.
 #[derive(Default)]
 pub struct Road {
-    /// The accident that is going to happen, once.
+    /// The trigger string and the fault to inject; cleared when it fires.
     armed: Mutex<Option<(String, Fault)>>,
     happened: AtomicBool,
     arrived: AtomicBool,
-    /// Replies on connections older than this are lost.
+    /// Replies are dropped on connections whose sequence number is below this value.
     lost_before: AtomicU64,
     connections: AtomicU64,
-    /// Milliseconds that everything takes, in each direction.
+    /// Latency added in each direction, in milliseconds.
     delay: AtomicU64,
     go: Notify,
     cuts: watch::Sender<u32>,
 }
 
 impl Proxy {
-    /// A way with an accident to come.
+    /// Starts a proxy for `member` that injects `fault` at the first request containing `trigger`.
     pub async fn to(member: IpAddr, trigger: &str, fault: Fault) -> Self {
         let road = Arc::new(Road::default());
         road.arm(trigger, fault);
         Self::on(road, member).await
     }
 
-    /// A way to `member` that shares the fate of others on the same road.
+    /// Starts a proxy for `member` that shares its faults with all other proxies using the same
+    /// `injector`.
     pub async fn on(road: Arc<Road>, member: IpAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -68,17 +72,16 @@ impl Proxy {
         format!("http://{}", self.address)
     }
 
-    /// Whether the fault has happened.
     pub fn happened(&self) -> bool {
         self.road.happened()
     }
 
-    /// Lets the held request through.
+    /// Forwards the held request.
     pub fn let_go(&self) {
         self.road.let_go();
     }
 
-    /// Cuts all connections there are.
+    /// Closes all open connections.
     pub fn cut(&self) {
         self.road.cut();
     }
@@ -92,32 +95,30 @@ impl Drop for Proxy {
 }
 
 impl Road {
-    /// Prepares an accident for the next request with `trigger` in it.
+    /// Schedules `fault` for the next request that contains `trigger`.
     pub fn arm(&self, trigger: &str, fault: Fault) {
         *self.armed.lock().unwrap() = Some((trigger.to_owned(), fault));
     }
 
-    /// Whether an accident has happened.
     pub fn happened(&self) -> bool {
         self.happened.load(Ordering::SeqCst)
     }
 
-    /// Lets the held request through, now or when it comes.
+    /// Forwards the held request, now or as soon as it arrives.
     pub fn let_go(&self) {
         self.go.notify_one();
     }
 
-    /// Whether the held request has been passed on.
     pub fn arrived(&self) -> bool {
         self.arrived.load(Ordering::SeqCst)
     }
 
-    /// Cuts all connections there are.
+    /// Closes all open connections.
     pub fn cut(&self) {
         self.cuts.send_modify(|cuts| *cuts += 1);
     }
 
-    /// Makes everything take this long, in each direction.
+    /// Adds `delay` of latency in each direction.
     pub fn slow(&self, delay: Duration) {
         self.delay.store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
     }
@@ -140,7 +141,7 @@ impl Road {
         }
     }
 
-    /// The accident these bytes meet with, if any.
+    /// Fires and returns the armed fault if `bytes` contain its trigger.
     fn accident(&self, bytes: &[u8]) -> Option<Fault> {
         let mut armed = self.armed.lock().unwrap();
         let (trigger, fault) = armed.as_ref()?;
@@ -165,7 +166,7 @@ impl Road {
                 self.go.notified().await;
                 let _ = to.write_all(bytes).await;
                 self.arrived.store(true, Ordering::SeqCst);
-                // etcd shall not learn that the client has hung up.
+                // Keep the connection open, so that etcd does not see the client disconnect.
                 std::future::pending::<()>().await;
             }
             if to.write_all(bytes).await.is_err() {

@@ -1,4 +1,4 @@
-//! A web server for a folder, with all the vices that one may have.
+//! An HTTP server for tests that serves a directory and can be told to misbehave in various ways.
 
 use std::{
     collections::BTreeMap,
@@ -15,38 +15,38 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use url::Url;
 
-/// What a server does instead of sending a file.
+/// A way in which the test server misbehaves instead of sending a file correctly.
 #[derive(Clone, Debug)]
 pub enum Vice {
-    /// Sends this text.
+    /// Sends this body instead of the file.
     Text(Vec<u8>),
-    /// Sends without end.
+    /// Sends a body that never ends.
     Endless,
-    /// Sends one byte now and then.
+    /// Sends the file one byte every 50 ms.
     Drip,
-    /// Sends nothing, and keeps the connection.
+    /// Keeps the connection open without responding.
     Silent,
-    /// Sends so much and hangs up, once.
+    /// Closes the connection after this many bytes of the body, for one request only.
     CutOnce(usize),
-    /// Sends so much, and says that this is all.
+    /// Truncates the file to this many bytes, with a matching `Content-Length`.
     Short(usize),
-    /// Sends it with this much behind it.
+    /// Appends this many bytes to the file.
     Long(usize),
-    /// Says that it is elsewhere.
+    /// Redirects to this location.
     Elsewhere(String),
-    /// Says that it is compressed.
+    /// Claims `Content-Encoding: gzip` for an uncompressed body.
     Compressed,
-    /// Sends the wrong part when asked for one.
+    /// Responds to a range request with the wrong range.
     WrongPart,
-    /// Sends all when asked for a part.
+    /// Ignores range requests and sends the whole file.
     NoParts,
-    /// Sends this status.
+    /// Responds with this HTTP status and an empty body.
     Status(u16),
 }
 
 type Vices = Arc<Mutex<BTreeMap<String, Vice>>>;
 
-/// It ends with the value.
+/// A test HTTP server, which stops on drop.
 pub struct Server {
     pub url: Url,
     vices: Vices,
@@ -95,7 +95,7 @@ impl Server {
         Self { url, vices, asked, task }
     }
 
-    /// From now on, with every file whose path ends so.
+    /// Applies `fault` from now on to every request whose path ends with `suffix`.
     pub fn vice(&self, ending: &str, vice: Vice) {
         self.vices.lock().unwrap().insert(ending.to_owned(), vice);
     }
@@ -104,7 +104,7 @@ impl Server {
         self.vices.lock().unwrap().clear();
     }
 
-    /// What it was asked for, with the range.
+    /// Returns the paths requested so far, each with its byte range if it had one.
     pub fn asked(&self) -> Vec<String> {
         self.asked.lock().unwrap().clone()
     }
@@ -118,7 +118,7 @@ struct Served {
 }
 
 impl Served {
-    /// One request; `None` when the other end has gone.
+    /// Handles one request; returns `None` if the client has disconnected.
     async fn answer<S: AsyncRead + AsyncWrite + Unpin>(&self, mut stream: S) -> Option<()> {
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\n") {

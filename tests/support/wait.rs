@@ -1,15 +1,15 @@
-//! Waiting for a condition, with a deadline.
+//! Helpers for async tests that wait for a condition, with a timeout.
 
 use std::future::Future;
 use std::time::Duration;
 
-/// How long a condition may take to come true on a machine that has much else to do.
+/// How long a test waits for a condition; generous, because the machine may be heavily loaded.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks until there is an answer.
+/// Calls `poll` repeatedly until it returns `Some`, and returns that value.
 ///
 /// # Panics
-/// When there is none within [`PATIENCE`].
+/// If there is no result within [`WAIT_TIMEOUT`].
 pub async fn eventually<T, F, Fut>(what: &str, ask: F) -> T
 where
     F: Fn() -> Fut,
@@ -26,11 +26,11 @@ where
     within(what, asked).await
 }
 
-/// The outcome of `future`.
+/// Awaits `future` with a timeout.
 ///
 /// # Panics
-/// When there is none within [`PATIENCE`].
+/// If the future does not complete within [`WAIT_TIMEOUT`].
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     let outcome = tokio::time::timeout(PATIENCE, Box::pin(future)).await;
-    outcome.unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {what}"))
+    outcome.unwrap_or_else(|_| panic!("timed out after {PATIENCE:?} waiting for: {what}"))
 }

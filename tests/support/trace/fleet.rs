@@ -1,4 +1,4 @@
-//! The lock's keys as they were at one revision.
+//! Reconstructs the state of the lock's etcd keys at one revision of a trace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,79 +6,80 @@ use lockkeeper_core::lock::semaphore::{Holder, Slots};
 
 use super::{Change, Intent};
 
-/// One group.
+/// The state of one lock group at some revision.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     pub slots: Slots,
     pub tickets: BTreeMap<String, Seat>,
-    /// The holders' own keys.
+    /// The per-holder etcd keys, by node id.
     pub holders: BTreeMap<String, HolderKey>,
     pub settling: bool,
-    /// The time of a halt that ends by itself is not over.
+    /// Whether the key of a timed halt still exists, meaning that the halt has not expired.
     pub halt_lasts: bool,
 }
 
-/// A ticket's place in the queue.
+/// A ticket's position in the queue (its create revision) and its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat {
     pub create: i64,
     pub lease: i64,
 }
 
-/// A key beside the semaphore that says when its holder was admitted.
+/// The etcd key, separate from the semaphore, whose revision records when a holder was admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HolderKey {
     pub nonce: String,
-    /// Revision of its last change.
+    /// The revision at which the key was last modified.
     pub revision: i64,
     pub lease: i64,
 }
 
-/// All groups, and what everybody is about to do.
+/// The state of all lock groups at some revision, with every actor's current intent.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     pub groups: BTreeMap<String, Group>,
     pub intents: BTreeMap<String, Intent>,
 }
 
-/// What one revision wrote.
+/// A summary of the keys that one etcd revision wrote.
 #[derive(Clone, Debug, Default)]
 pub struct Written {
-    /// Groups whose semaphore was put.
+    /// Groups whose semaphore key was written.
     pub slots: BTreeSet<String>,
-    /// Of those, the ones whose semaphore hangs on a lease.
+    /// Groups whose semaphore key was written with a lease.
     pub leased: BTreeSet<String>,
-    /// Groups that began to settle, and under which lease.
+    /// Groups whose settle period started, with the lease of the settle key.
     pub settle: BTreeMap<String, i64>,
-    /// Groups whose history got an entry.
+    /// Groups that got a new history entry.
     pub history: BTreeSet<String>,
-    /// Entries of a history that were written over.
+    /// History keys that already existed and were overwritten.
     pub overwritten: Vec<String>,
 }
 
 impl Group {
-    /// The semaphore as it counts.
+    /// Returns the group's semaphore, with an expired timed halt removed.
     pub fn effective(&self) -> Slots {
         self.slots.effective(self.halt_lasts)
     }
 
-    /// Who is first in line.
+    /// Returns the node at the front of the queue.
     pub fn head(&self) -> Option<&str> {
         let first = self.tickets.iter().min_by_key(|(_, seat)| seat.create);
         first.map(|(node, _)| node.as_str())
     }
 
-    /// Entries that were not there `before`: another nonce is another entry.
+    /// Returns the holders that were not present in `before`. A different nonce counts as a new
+    /// holder.
     pub fn new_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Holder> {
         self.slots.holders.iter().filter(|h| !before.slots.held_by(&h.node, &h.nonce))
     }
 }
 
 impl Fleet {
-    /// Makes the changes of one revision.
+    /// Applies the changes of one revision.
     ///
     /// # Errors
-    /// When a value cannot be read.
+    /// If a value cannot be parsed.
     pub fn apply(
         &mut self,
         prefix: &str,

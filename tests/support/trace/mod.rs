@@ -1,8 +1,8 @@
-//! What really happened to the lock: every revision of its keys, in etcd's own order, and whether
-//! that kept the lock's promises.
+//! Records every revision of the lock's keys in etcd's order, and checks that history against the
+//! lock's invariants.
 //!
-//! Who acted is not in etcd's history. So tests may write *intents* into it, before they act and
-//! when they are done: then the trace shows not only that a slot was given back but by whom.
+//! etcd's history does not show who made a change. Tests can therefore write *intents* to etcd
+//! before and after they act, so that the trace also shows, for example, who released a slot.
 
 use std::collections::BTreeMap;
 
@@ -12,54 +12,55 @@ use serde::{Deserialize, Serialize};
 pub mod fleet;
 mod rules;
 
-#[allow(unused_imports)] // each test program uses a part of it
+#[allow(unused_imports)] // Each test program uses only some of these.
 pub use rules::{Admission, Checked, Rules, Violation, admissions, check};
 
-/// One change of a key.
+/// A put or delete of one etcd key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub key: String,
     /// The new value; `None` when the key was deleted.
     pub value: Option<Vec<u8>>,
-    /// Revision that created the key.
+    /// The revision at which the key was created.
     pub create: i64,
-    /// 0 when it hangs on none.
+    /// The key's lease id; 0 if it has none.
     pub lease: i64,
 }
 
-/// The changes of each revision.
+/// The history of the lock's keys: all changes, grouped by etcd revision.
 pub type Trace = BTreeMap<i64, Vec<Change>>;
 
-/// What somebody is about to do. Written under `<prefix>/intents/<who>`; the newest one counts.
+/// An action that a node or an administrator is about to take. Stored under
+/// `<prefix>/intents/<actor>`; the latest value applies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Intent {
-    /// Nothing: what was intended before is done, or given up without effect.
+    /// No action: the previous intent was carried out, or abandoned without effect.
     Rest,
-    /// Node: get slots.
+    /// A node is about to acquire lock slots.
     Acquire,
-    /// Node: leave the queue. An admission may still come in between.
+    /// A node is about to leave the queue. It may still be admitted before it has left.
     Leave,
-    /// Node: give back what was got at this revision.
+    /// A node is about to release the slots that it acquired at this revision.
     Release(i64),
-    /// Admin: take the slot of a group away from a node.
+    /// An administrator is about to take a group's slot away from a node.
     Unlock { group: String, node: String },
-    /// Admin: take a slot of a group for a node.
+    /// An administrator is about to take a group's slot on behalf of a node.
     Lock { group: String, node: String },
-    /// Admin.
+    /// An administrator is about to change a group's number of slots.
     SetMax { group: String, max: u32 },
-    /// Admin.
+    /// An administrator is about to halt a group.
     Halt { group: String },
-    /// Admin.
+    /// An administrator is about to resume a halted group.
     Resume { group: String },
 }
 
-/// Where `who` writes its intents.
+/// Returns the etcd key under which `actor` writes its intents.
 pub fn intent_key(prefix: &str, who: &str) -> String {
     format!("{prefix}/intents/{who}")
 }
 
-/// Takes what a watch brought into the trace. What is there already is not taken twice.
+/// Adds etcd watch events to the trace. Revisions that are already recorded are not duplicated.
 pub fn take(trace: &mut Trace, events: &[Event]) {
     let mut new: Trace = BTreeMap::new();
     for event in events {
@@ -75,7 +76,7 @@ pub fn take(trace: &mut Trace, events: &[Event]) {
     trace.extend(new);
 }
 
-/// The trace in words, for people who look for what went wrong.
+/// Formats the trace for a failure message, one change per line.
 pub fn told(trace: &Trace) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();

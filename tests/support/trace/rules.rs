@@ -1,52 +1,52 @@
-//! The lock's promises, checked on a trace, revision by revision.
+//! Checks the lock's invariants on a recorded etcd trace, revision by revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::{Fleet, Group, Seat, Written};
 use super::{Intent, Trace};
 
-/// How much is known beside the trace.
+/// Assumptions about the test run that determine how strictly a trace is checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
-    /// Everybody wrote intents: nothing may happen that nobody intended.
+    /// Whether all actors wrote intents. If so, every change must match an intent.
     pub intents: bool,
-    /// No waiter was silent for as long as its ticket lives: no ticket may be lost.
+    /// Whether every waiter renewed its ticket in time. If so, no ticket may be lost.
     pub calm: bool,
-    /// So many overdue holders do not count.
+    /// The number of overdue holders that do not count against a group's `max`.
     pub quarantine: u32,
 }
 
-/// An admission of a node that had queued for it.
+/// The granting of lock slots to a node that had queued for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admission {
-    /// The fencing token.
+    /// The etcd revision of the admission, which serves as the fencing token.
     pub revision: i64,
     pub node: String,
     pub groups: BTreeSet<String>,
 }
 
-/// A broken promise.
+/// A violation of one of the lock's invariants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub revision: i64,
     pub what: String,
 }
 
-/// A sound trace.
+/// The summary of a trace that satisfied all invariants.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
-    /// In order, so with growing tokens.
+    /// All admissions in order, and therefore with increasing fencing tokens.
     pub admissions: Vec<Admission>,
-    /// How things were in the end.
+    /// The lock's state after the last revision.
     pub fleet: Fleet,
-    /// Tickets that went away with their lease, or that nobody said to take away.
+    /// The number of tickets that expired or were deleted without an intent to leave.
     pub lost_tickets: usize,
 }
 
-/// Replays what happened under `prefix`.
+/// Replays the changes under `prefix` and checks the lock's invariants after each revision.
 ///
 /// # Errors
-/// The first promise that was broken.
+/// Returns the first violation.
 pub fn check(prefix: &str, trace: &Trace, rules: Rules) -> Result<Checked, Violation> {
     let mut replay = Replay { rules, ..Replay::default() };
     for (revision, changes) in trace {
@@ -65,13 +65,13 @@ pub fn check(prefix: &str, trace: &Trace, rules: Rules) -> Result<Checked, Viola
 struct Replay {
     rules: Rules,
     sound: Checked,
-    /// The standing admission of each node that is in: its revision.
+    /// The fencing token of each node that currently holds slots.
     tokens: BTreeMap<String, i64>,
-    /// Since when nodes have been leaving.
+    /// For each node that is leaving the queue, the revision at which it declared that intent.
     leaving: BTreeMap<String, i64>,
 }
 
-/// One revision.
+/// The lock's state before and after one etcd revision.
 struct Turn {
     revision: i64,
     before: Fleet,
@@ -90,7 +90,7 @@ impl Turn {
         self.before.groups.get(group).cloned().unwrap_or_default()
     }
 
-    /// Whether some admin was about to do this.
+    /// Returns whether any actor had declared `intent` before this revision.
     fn intended(&self, intent: &Intent) -> bool {
         self.before.intents.values().any(|i| i == intent)
     }
@@ -125,11 +125,11 @@ impl Replay {
         self.declared(turn)
     }
 
-    /// An admission that was queued for is one that was wanted.
+    /// Checks that a node admitted from the queue still wanted a slot, and records the admission.
     fn admitted(&mut self, turn: &Turn, node: String, groups: BTreeSet<String>) -> Kept {
         let may = [Intent::Acquire, Intent::Leave];
         promise(!self.rules.intents || may.contains(turn.intent(&node)), || {
-            format!("{node} was admitted when it no longer wanted ({:?})", turn.intent(&node))
+            format!("{node} was admitted when it no longer wanted a slot ({:?})", turn.intent(&node))
         })?;
         self.tokens.insert(node.clone(), turn.revision);
         self.sound.admissions.push(Admission { revision: turn.revision, node, groups });
@@ -141,7 +141,7 @@ impl Replay {
         promise(!self.rules.intents || meant, || format!("nobody locked for {node}"))
     }
 
-    /// Who is no longer in gave it back, or an admin took it away.
+    /// Checks that every removed holder released its slot or was unlocked by an administrator.
     fn gone(&self, name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
         if !self.rules.intents {
             return Ok(());
@@ -154,16 +154,17 @@ impl Replay {
             let own = self.tokens.get(node).map(|token| Intent::Release(*token));
             let meant = own.is_some_and(|own| turn.intent(node) == &own)
                 || turn.unlocked(name, node)
-                // What is left after an unlock is given back before the node queues again.
+                // After a partial unlock, the node releases its remaining slots before it queues
+                // again.
                 || (*turn.intent(node) == Intent::Acquire && self.in_part(&turn.before, node));
             promise(meant, || {
-                format!("{node} lost its slot of {name} and nobody gave it back or took it away")
+                format!("{node} lost its slot of {name} without a release or an unlock")
             })?;
         }
         Ok(())
     }
 
-    /// `max` and the halt change only by an admin's hand.
+    /// Checks that a group's `max` and halt change only when an administrator intended it.
     fn administered(&self, name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
         if !self.rules.intents {
             return Ok(());
@@ -174,7 +175,7 @@ impl Replay {
         promise(old.max == new.max || turn.intended(&set), || {
             format!("nobody set max of {name} to {}", new.max)
         })?;
-        // A timed halt is over when its key goes.
+        // A timed halt ends without an intent when its key expires.
         if before.slots == after.slots && before.halt_lasts && !after.halt_lasts {
             return Ok(());
         }
@@ -185,7 +186,8 @@ impl Replay {
         })
     }
 
-    /// The groups of its standing admission in which a node still is.
+    /// Returns how many of the slots from its current admission a node still holds, and how many it
+    /// was granted.
     fn still_in(&self, fleet: &Fleet, node: &str) -> Option<(usize, usize)> {
         let token = self.tokens.get(node)?;
         let admission = self.sound.admissions.iter().rev().find(|a| a.revision == *token)?;
@@ -200,7 +202,7 @@ impl Replay {
         self.still_in(fleet, node).is_some_and(|(inside, of)| inside < of)
     }
 
-    /// A node that gives back gives all back.
+    /// Checks that a node releases all of its slots at once.
     fn all_or_nothing(&mut self, turn: &Turn) -> Kept {
         let mut gone = Vec::new();
         for node in self.tokens.keys() {
@@ -211,7 +213,7 @@ impl Replay {
             let before = self.still_in(&turn.before, node).unwrap_or_default().0;
             let taken_away = turn.after.groups.keys().any(|group| turn.unlocked(group, node));
             promise(inside == 0 || inside >= before || taken_away || !self.rules.intents, || {
-                format!("{node} gave back only some of its slots and has {inside} of {of}")
+                format!("{node} released only some of its slots and still has {inside} of {of}")
             })?;
         }
         for node in gone {
@@ -220,7 +222,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Tickets hang on a lease, and go only with their waiter.
+    /// Checks that every ticket has a lease, and disappears only when its waiter is admitted or
+    /// leaves.
     fn tickets(&mut self, turn: &Turn) -> Kept {
         for (name, group) in &turn.after.groups {
             let before = turn.before(name);
@@ -239,8 +242,8 @@ impl Replay {
         Ok(())
     }
 
-    /// A node that has left has no ticket. One that was on its way may come later; it goes with its
-    /// lease.
+    /// Checks that a node that has left the queue has no ticket. A ticket whose write was still in
+    /// flight may appear later; it expires with its lease.
     fn left(&mut self, turn: &Turn) -> Kept {
         for (who, intent) in &turn.after.intents {
             if *intent == Intent::Leave {
@@ -255,7 +258,7 @@ impl Replay {
         Ok(())
     }
 
-    /// A node that says which token it has says the truth.
+    /// Checks that the fencing token a node releases is the one from its last admission.
     fn declared(&self, turn: &Turn) -> Kept {
         for (who, intent) in &turn.after.intents {
             let Intent::Release(token) = intent else { continue };
@@ -268,12 +271,12 @@ impl Replay {
     }
 }
 
-/// What a change of the fleet must keep whenever somebody comes in, judged by the moment before and
-/// after alone: on etcd's history and in the model. Answers with who was admitted from the queue, and
-/// to which groups.
+/// Checks the invariants of admission, given only the states before and after a change, so that
+/// both etcd traces and the model can use it. Returns the nodes admitted from the queue, each with
+/// its groups.
 ///
 /// # Errors
-/// The promise that is broken.
+/// Describes the violated invariant.
 pub fn admissions(
     before: &Fleet,
     after: &Fleet,
@@ -296,7 +299,7 @@ pub fn admissions(
     Ok(admitted)
 }
 
-/// Nobody comes in beyond `max`, into a halt, or as a second installation of a node.
+/// Checks that an admission does not exceed `max`, enter a halted group, or duplicate a node id.
 fn fits(name: &str, before: &Group, after: &Group, quarantine: u32) -> Kept {
     let (holders, max) = (&after.slots.holders, after.slots.max as usize);
     let overdue = holders.iter().filter(|h| h.overdue).count();
@@ -305,10 +308,11 @@ fn fits(name: &str, before: &Group, after: &Group, quarantine: u32) -> Kept {
     let nodes: BTreeSet<_> = holders.iter().map(|h| &h.node).collect();
     promise(nodes.len() == holders.len(), || format!("a node holds {name} twice"))?;
     let halted = before.effective().halt.is_some() || after.effective().halt.is_some();
-    promise(!halted, || format!("somebody was admitted to {name}, which is halted"))
+    promise(!halted, || format!("a node was admitted to {name}, which is halted"))
 }
 
-/// An admission that was queued for: all groups at once, at the head of each, when it may be.
+/// Checks that a queued node was admitted to all its groups at once, from the head of each queue,
+/// and not during a settle period.
 fn in_turn(before: &Fleet, after: &Fleet, node: &str, groups: &BTreeSet<String>) -> Kept {
     let seat = |(name, group): (&String, &Group)| Some((name.clone(), *group.tickets.get(node)?));
     let seats: BTreeMap<String, Seat> = before.groups.iter().filter_map(seat).collect();
@@ -332,7 +336,7 @@ fn in_turn(before: &Fleet, after: &Fleet, node: &str, groups: &BTreeSet<String>)
     Ok(())
 }
 
-/// The value and the keys beside it belong together.
+/// Checks that a group's semaphore is consistent with its holder, history and settle keys.
 fn whole(name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
     let nodes: BTreeSet<_> = after.slots.holders.iter().map(|h| &h.node).collect();
     promise(after.holders.keys().eq(nodes.iter().copied()), || {
@@ -354,10 +358,10 @@ fn whole(name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
         format!("a write changed nothing in {name}")
     })?;
     promise(wrote == turn.written.history.contains(name), || {
-        format!("{name}'s history does not tell of every change and of nothing else")
+        format!("{name}'s history must get an entry exactly when its semaphore changes")
     })?;
     promise(turn.written.overwritten.is_empty(), || {
-        format!("history was written over: {:?}", turn.written.overwritten)
+        format!("history was overwritten: {:?}", turn.written.overwritten)
     })?;
     if let Some(lease) = turn.written.settle.get(name) {
         promise(*lease != 0, || format!("{name} settles without a lease"))?;
