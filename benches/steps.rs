@@ -1,10 +1,10 @@
-//! One verb of the agent or the executor in a process of its own, on the machine it runs on: what
-//! `benches/packages`, `benches/rollback` and `benches/images` measure.
+//! Runs a single step of the agent or the executor in its own process, on the local machine.
+//! `benches/packages`, `benches/rollback` and `benches/images` measure this program.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a program for a terminal"
+    reason = "a command-line program"
 )]
 
 use std::{
@@ -49,7 +49,8 @@ fn main() -> ExitCode {
     };
     match runtime.block_on(step(&layout, &args)) {
         Ok(text) => {
-            // Where standard output is for what was fetched, there is none.
+            // `fetch` streams its data to stdout, and returns an empty text so that nothing is
+            // appended.
             if !text.is_empty() {
                 println!("{text}");
             }
@@ -98,7 +99,7 @@ async fn step(layout: &Layout, args: &[&str]) -> Result<String, String> {
     }
 }
 
-/// An image as a channel has it, in a folder: `data`, `index`, and its SHA-256.
+/// An image in a channel's format, stored in a directory as the files `data`, `index` and `sha256`.
 struct Packed {
     index: Index,
     image: SystemImage,
@@ -124,7 +125,7 @@ impl Packed {
         Ok(Self { index, image })
     }
 
-    /// Root's: what must be fetched into a slot of the system below `root`.
+    /// The executor's first step: lists the chunks that a slot of the system at `root` is missing.
     fn lacks(&self, root: &Path) -> Result<String, String> {
         let place = Place::below(root);
         let incoming = Incoming::new(&place, Name::A, &self.image, &self.index);
@@ -133,11 +134,11 @@ impl Packed {
         serde_json::to_string(&lacks).map_err(|error| error.to_string())
     }
 
-    /// The agent's: what is missing, to standard output.
+    /// The agent's step: downloads the missing chunks to stdout.
     async fn fetch(&self, url: &str, runs: &str) -> Result<String, String> {
         let runs: Vec<(u32, u32)> =
             serde_json::from_str(runs).map_err(|error| error.to_string())?;
-        let url = url.parse().map_err(|_| format!("{url} is no address"))?;
+        let url = url.parse().map_err(|_| format!("{url} is not a valid URL"))?;
         let remote =
             Remote::new(&[url], None, Manners::default()).map_err(|error| error.to_string())?;
         let out = io::stdout().as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
@@ -147,7 +148,7 @@ impl Packed {
         Ok(String::new())
     }
 
-    /// Root's: takes that in from standard input.
+    /// The executor's second step: writes the chunks from stdin into the slot.
     fn take(&self, root: &Path) -> Result<String, String> {
         let place = Place::below(root);
         let taken = Incoming::new(&place, Name::A, &self.image, &self.index)

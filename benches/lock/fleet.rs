@@ -1,4 +1,4 @@
-//! What it takes to look at a large fleet, as an admin does.
+//! Measures the time and memory that `rebootctl` needs to show a large fleet.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,23 +10,22 @@ use support::etcd::Cluster;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep};
 
-/// Machines of the fleet.
 pub const MACHINES: usize = 10_000;
-/// Runs of each command.
+/// How many times each command is run.
 const ROUNDS: usize = 9;
-/// etcd takes so many operations at once.
+/// etcd's limit on operations per transaction.
 const AT_ONCE: usize = 128;
-/// Keys of a fleet that no other measurement uses.
+/// An etcd key prefix that no other measurement uses.
 const PREFIX: &str = "/fleet";
 
-/// A command, with how long each of its runs took, and its memory at the end, in MB.
+/// The duration of each run of a `rebootctl` command, and its peak memory in MB.
 pub struct Command {
     pub name: &'static str,
     pub took: Vec<Duration>,
     pub memory: f64,
 }
 
-/// Fills etcd with a fleet, and looks at it.
+/// Fills etcd with a large fleet and measures the commands that display it.
 pub async fn measure(cluster: &Cluster) -> Result<Vec<Command>> {
     let record = |index| {
         let text = "up-to-date: nothing to install and no reboot pending";
@@ -67,8 +66,8 @@ pub async fn measure(cluster: &Cluster) -> Result<Vec<Command>> {
     Ok(commands)
 }
 
-/// Runs a command. It writes more than a pipe holds, so it is still there when its work is done: then its
-/// memory is read.
+/// Runs `rebootctl` and returns its duration and peak memory in MB. The output exceeds the pipe's
+/// capacity, so the process is still alive after its work, and its memory use can be read.
 #[expect(clippy::disallowed_methods, reason = "runs the program that is measured")]
 async fn run(url: &str, verb: &str) -> Result<(Duration, f64)> {
     let program = env!("CARGO_BIN_EXE_rebootctl");
@@ -81,15 +80,15 @@ async fn run(url: &str, verb: &str) -> Result<(Duration, f64)> {
     let mut text = vec![0];
     out.read_exact(&mut text).await?;
     let first = begun.elapsed();
-    // It goes on writing until the pipe is full.
+    // Give the process time to fill the pipe and block.
     sleep(Duration::from_millis(5)).await;
-    let status = Path::new("/proc").join(child.id().context("it has ended")?.to_string());
+    let status = Path::new("/proc").join(child.id().context("rebootctl has already exited")?.to_string());
     let status = std::fs::read_to_string(status.join("status"))?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let peak = peak.and_then(|peak| peak.split_whitespace().next()).context("no VmHWM")?;
     let rest = Instant::now();
     out.read_to_end(&mut text).await?;
     ensure!(child.wait().await?.success(), "rebootctl {verb} failed");
-    ensure!(text.len() > MACHINES, "{verb} says too little");
+    ensure!(text.len() > MACHINES, "rebootctl {verb} printed too little output");
     Ok((first + rest.elapsed(), peak.parse::<f64>()? * 1024.0 / 1e6))
 }

@@ -1,4 +1,5 @@
-//! The lock over HTTP, as nodes that speak `FleetLock` use it: `lockkeeper-hub` on a thread of its own.
+//! The lock as `FleetLock` clients use it over HTTP, with `lockkeeper-hub` running on a separate
+//! thread.
 
 use std::thread;
 
@@ -13,7 +14,8 @@ use support::hub::{RULES, serve};
 
 use crate::{Lock, ours::REQUEST_TIMEOUT};
 
-/// Serves the semaphores in the etcd at `endpoint` until the end of the process; answers its URL.
+/// Starts a hub backed by the etcd at `endpoint` and returns its URL. The hub runs until the
+/// process exits.
 pub async fn hub(endpoint: &str) -> Result<String> {
     let store = EtcdStore::new(&Access::open(&[endpoint.to_owned()], REQUEST_TIMEOUT), "/hub");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -27,7 +29,7 @@ pub async fn hub(endpoint: &str) -> Result<String> {
     Ok(told.await?)
 }
 
-/// One node, over a kept connection.
+/// One node's `FleetLock` client, with a persistent connection.
 pub struct Client {
     http: reqwest::Client,
     url: String,
@@ -36,18 +38,18 @@ pub struct Client {
 
 impl Client {
     pub fn new(url: &str, group: &str, node: &str) -> Result<Self> {
-        // As the agent's own client does.
+        // Use the same crypto provider as the agent's client.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
         let body = format!(r#"{{"client_params":{{"id":"{node}","group":"{group}"}}}}"#);
         Ok(Self { http, url: url.to_owned(), body })
     }
 
-    /// Asks for a slot while another node has it.
+    /// Requests a slot that another node holds, and expects a refusal.
     pub async fn refused(&mut self) -> Result<()> {
         match self.post(wire::PRE_REBOOT).await? {
             StatusCode::LOCKED => Ok(()),
-            status => bail!("a lock that somebody holds: {status}"),
+            status => bail!("expected a refusal of the held lock, got {status}"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! The least that etcd can do: a compare-and-swap of one value, and a queue that waits by watch.
+//! Minimal etcd operations that serve as lower bounds for the lock: a compare-and-swap of one
+//! value, and a watch-based queue.
 
 use anyhow::{Context as _, Result, bail};
 use etcd_client::{
@@ -8,7 +9,7 @@ use etcd_client::{
 
 use crate::Lock;
 
-/// A value of 64 bytes that is swapped again and again, by one client.
+/// A single client that repeatedly updates a 64-byte value by compare-and-swap.
 pub struct Swap {
     client: Client,
     key: String,
@@ -28,7 +29,7 @@ impl Swap {
         let put = TxnOp::put(self.key.as_str(), [b'-'; 64], None);
         let answer = self.client.txn(Txn::new().when([unchanged]).and_then([put])).await?;
         if !answer.succeeded() {
-            bail!("somebody else changed {}", self.key);
+            bail!("another client changed {}", self.key);
         }
         self.revision = answer.header().context("no header")?.revision();
         Ok(())
@@ -39,15 +40,15 @@ impl Swap {
         Ok(())
     }
 
-    /// Grows with each write, whoever makes it.
+    /// Returns etcd's store revision, which increases with every write by any client.
     pub async fn revision_of_etcd(&mut self) -> Result<i64> {
         let read = self.client.get(self.key.as_str(), None).await?;
         Ok(read.header().context("no header")?.revision())
     }
 }
 
-/// A place in a queue of keys without leases: whoever has no key before its own has the slot. Nobody
-/// may die, leave, halt or settle; there is one slot.
+/// A minimal one-slot lock: a queue of keys without leases, in which the oldest key holds the slot.
+/// It does not handle crashes, leaving the queue, halts or settle periods.
 pub struct Queue {
     client: Client,
     prefix: String,
@@ -61,7 +62,7 @@ impl Queue {
         Ok(Self { client, prefix: prefix.to_owned(), own: format!("{prefix}{node}") })
     }
 
-    /// The youngest key older than the one of this `revision`.
+    /// Returns the newest key in the queue that was created before `revision`.
     async fn before(&mut self, revision: i64) -> Result<Option<Vec<u8>>> {
         let youngest = GetOptions::new()
             .with_prefix()
@@ -72,10 +73,10 @@ impl Queue {
         Ok(found.kvs().first().map(|kv| kv.key().to_vec()))
     }
 
-    /// Returns when `key` is gone.
+    /// Waits until `key` is deleted.
     async fn gone(&mut self, key: Vec<u8>) -> Result<()> {
         let mut watch = self.client.watch(key.clone(), None).await?;
-        // Read after the watch has begun, which then misses nothing.
+        // Read the key only after the watch is established, so that no deletion is missed.
         while !watch.message().await?.context("the watch ended")?.created() {}
         if self.client.get(key, None).await?.kvs().is_empty() {
             return Ok(());
@@ -89,8 +90,8 @@ impl Queue {
     }
 }
 
-/// The bare writes of a lock that survives crashes and reboots: a lease, a place that ends with it, and an
-/// admission that does not. It shows how much of lockkeeper's time is etcd's.
+/// Performs only the etcd writes that any crash-safe lock needs: a lease, a queue key bound to it,
+/// and an admission that outlives it. Shows how much of lockkeeper's time is spent in etcd.
 pub struct Durable(pub Queue);
 
 impl Lock for Durable {

@@ -1,4 +1,5 @@
-//! N nodes want the one slot at once: how long until all have had it?
+//! Measures lock hand-offs: N nodes request the single slot at once, and the clock runs until each
+//! has held it.
 
 use std::{
     sync::{
@@ -19,15 +20,15 @@ use crate::{
     ours::Node,
 };
 
-/// What to measure.
+/// The parameters of one hand-off measurement.
 pub struct Plan {
     pub waiters: usize,
-    /// How long each keeps the slot.
+    /// How long each node holds the slot.
     pub hold: Duration,
     pub rounds: usize,
 }
 
-/// What came of it: a cost each round.
+/// The results of one hand-off scenario: the cost of each round, for each lock implementation.
 pub struct Row {
     pub waiters: usize,
     pub hold: Duration,
@@ -36,7 +37,7 @@ pub struct Row {
     pub ours: Vec<Cost>,
 }
 
-/// Floor and lock in turns.
+/// Measures the two minimal locks and lockkeeper's lock alternately in each round.
 pub async fn measure(cluster: &Cluster, plan: &Plan) -> Result<Row> {
     let url = &cluster.endpoints()[0];
     let (waiters, hold) = (plan.waiters, plan.hold);
@@ -59,7 +60,7 @@ pub async fn measure(cluster: &Cluster, plan: &Plan) -> Result<Row> {
     Ok(row)
 }
 
-/// Starts all at once and waits until each has had the slot and given it back.
+/// Starts all nodes at once, and measures until each has acquired and released the slot.
 async fn run<L: Lock>(cluster: &Cluster, locks: Vec<L>, hold: Duration) -> Result<Cost> {
     let start = Arc::new(Barrier::new(locks.len() + 1));
     let inside = Arc::new(AtomicUsize::new(0));
@@ -70,14 +71,14 @@ async fn run<L: Lock>(cluster: &Cluster, locks: Vec<L>, hold: Duration) -> Resul
             start.wait().await;
             lock.acquire().await?;
             if inside.fetch_add(1, Ordering::SeqCst) > 0 {
-                bail!("two hold the one slot");
+                bail!("two nodes hold the only slot");
             }
             if !hold.is_zero() {
                 tokio::time::sleep(hold).await;
             }
             inside.fetch_sub(1, Ordering::SeqCst);
             lock.release().await?;
-            // Its connection is not closed while others are measured.
+            // Return the lock, so that its connection is not closed during the measurement.
             Ok(lock)
         });
     }

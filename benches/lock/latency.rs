@@ -1,4 +1,4 @@
-//! How long one call takes when nobody else wants the slot.
+//! Measures the latency of single lock operations without contention.
 
 use std::{future::Future, time::Duration};
 
@@ -13,26 +13,27 @@ use crate::{
     ours::Node,
 };
 
-/// Rounds of all calls, each once a round.
+/// The number of measured rounds; each round runs every operation once.
 const ROUNDS: usize = 2000;
-/// Rounds before that, to warm up.
+/// The number of unmeasured rounds that run first.
 const WARM_UP: usize = 100;
 
-/// A call and how long each of its runs took.
+/// An operation and the duration of each of its runs.
 pub struct Call {
     pub name: &'static str,
     pub took: Vec<Duration>,
 }
 
-/// What was measured.
 pub struct Measured {
     pub calls: Vec<Call>,
-    /// Writes to etcd while a holder of a ticket was refused over `FleetLock`, so many times.
+    /// The number of etcd writes caused by `refusals` refused `FleetLock` requests from a node that
+    /// is already queued.
     pub writes: i64,
     pub refused: usize,
 }
 
-/// Runs every call in turn, over kept connections. The first is the floor of the others.
+/// Runs each operation in turn over persistent connections. The first operation is the baseline for
+/// the others.
 pub async fn measure(cluster: &Cluster) -> Result<Measured> {
     let url = &cluster.endpoints()[0];
     let mut swap = Swap::connect(url, "/floor/swap").await?;
@@ -40,7 +41,7 @@ pub async fn measure(cluster: &Cluster) -> Result<Measured> {
     let mut node = Node::connect(url, "latency", "web-1").await?;
     let hub = fleetlock::hub(url).await?;
     let mut client = Client::new(&hub, "latency", "web-1")?;
-    // It holds its slot to the end.
+    // This node holds its slot until the end, so that the poller is always refused.
     Client::new(&hub, "held", "web-1")?.acquire().await?;
     let mut poller = Client::new(&hub, "held", "web-2")?;
     let mut calls = [

@@ -1,9 +1,10 @@
-//! What the reboot lock in etcd costs: latencies, hand-offs, requests.
+//! Benchmarks the reboot lock on etcd: latency, hand-off time, and requests per node.
 //!
-//! Everything is measured beside its floor in one run against one real etcd on loopback, in turns, so
-//! that what else the machine does hits both alike. Prints tables for docs/benchmarks.md; asserts no figure.
+//! Each figure is measured against a *floor*, a minimal implementation of the same operation. Both
+//! run alternately against one real etcd on loopback, so that background load affects them equally.
+//! Prints tables for docs/benchmarks.md and asserts no figure.
 //!
-//! `cargo bench --bench lock -- --quick` leaves out the rounds that take minutes.
+//! `cargo bench --bench lock -- --quick` skips the rounds that take minutes.
 
 #![allow(clippy::print_stdout, reason = "it prints a report")]
 
@@ -25,18 +26,17 @@ use support::etcd::Cluster;
 
 use self::handoff::Plan;
 
-/// A way to take the one slot and to give it back, for one node.
+/// One node's handle on a lock with a single slot.
 trait Lock: Send + 'static {
-    /// Returns when this node has the slot.
+    /// Waits until this node holds the slot.
     fn acquire(&mut self) -> impl Future<Output = Result<()>> + Send;
-    /// Gives the slot back.
     fn release(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
-// One thread, as in the agent; etcd has the other cores to itself.
+// Single-threaded like the agent, which leaves the other cores to etcd.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    // Cargo says so when it is to be run for its figures rather than as a test.
+    // Cargo passes `--bench` only when it runs this as a benchmark rather than as a test.
     let options: Vec<_> = std::env::args().skip(1).collect();
     if !options.iter().any(|option| option == "--bench") {
         return Ok(());
@@ -57,7 +57,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// The rounds of each size: as many as a few minutes allow.
+/// Returns the hand-off scenarios, each with as many rounds as fit into a few minutes.
 fn plans(quick: bool) -> Vec<Plan> {
     let plan = |waiters, hold, rounds| Plan { waiters, hold: Duration::from_millis(hold), rounds };
     let mut plans =
@@ -69,7 +69,8 @@ fn plans(quick: bool) -> Vec<Plan> {
     plans
 }
 
-/// A thousand nodes are a thousand connections, here and in etcd, which inherits the limit.
+/// Raises the open file limit: a thousand nodes need a thousand connections, both here and in etcd,
+/// which inherits the limit.
 fn raise_open_files() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };

@@ -1,4 +1,5 @@
-//! What a stretch of work cost: time, etcd's requests as etcd counts them, CPU on both sides.
+//! Measures the cost of a benchmark round: elapsed time, requests as counted by etcd, and CPU time
+//! of etcd and its clients.
 
 use std::time::Duration;
 
@@ -6,12 +7,14 @@ use anyhow::{Context as _, Result};
 use support::etcd::Cluster;
 use tokio::time::Instant;
 
-/// Messages a client sends to etcd, by method; a stream's each count (one for each watched key).
+/// The etcd API methods whose client messages are counted. Each message on a stream counts (one per
+/// watched key).
 const METHODS: [&str; 6] = ["Txn", "Range", "Put", "DeleteRange", "LeaseGrant", "Watch"];
-/// Counted apart: their number depends on how long the wait takes, not on the protocol.
+/// Keep-alives are counted separately, because their number depends on the waiting time rather than
+/// on the protocol.
 const KEEP_ALIVE: &str = "LeaseKeepAlive";
 
-/// The counters at one moment.
+/// A snapshot of the time, request and CPU counters at the start of a measurement.
 pub struct Meter {
     at: Instant,
     methods: Vec<f64>,
@@ -20,16 +23,16 @@ pub struct Meter {
     own_cpu: f64,
 }
 
-/// What happened between two moments.
+/// The time, requests and CPU used between the start and the end of a measurement.
 #[derive(Clone)]
 pub struct Cost {
     pub took: Duration,
-    /// Requests by method, in the order of [`METHODS`].
+    /// Request counts by etcd API method, in the order of [`METHODS`].
     pub methods: Vec<f64>,
     pub keep_alives: f64,
-    /// CPU seconds of etcd.
+    /// CPU seconds used by etcd.
     pub etcd_cpu: f64,
-    /// CPU seconds of this process's one busy thread.
+    /// CPU seconds used by the benchmark's only busy thread.
     pub own_cpu: f64,
 }
 
@@ -48,7 +51,7 @@ impl Meter {
         })
     }
 
-    /// The cost since the start.
+    /// Returns the cost accumulated since [`start`](Self::start).
     pub async fn stop(self, cluster: &Cluster) -> Result<Cost> {
         let took = self.at.elapsed();
         let own_cpu = own_cpu()? - self.own_cpu;
@@ -65,12 +68,12 @@ impl Meter {
 }
 
 impl Cost {
-    /// All requests but the keep-alives.
+    /// Returns the total number of requests, excluding keep-alives.
     pub fn requests(&self) -> f64 {
         self.methods.iter().sum()
     }
 
-    /// The methods used, with `requests / nodes` of each.
+    /// Formats the number of requests per node for each etcd API method that was used.
     pub fn by_method(&self, nodes: f64) -> String {
         let used = METHODS.iter().zip(&self.methods).filter(|(_, requests)| **requests > 0.0);
         let each: Vec<_> = used.map(|(name, n)| format!("{name} {:.1}", n / nodes)).collect();
@@ -82,7 +85,7 @@ async fn received(cluster: &Cluster, method: &str) -> f64 {
     cluster.metric(0, &format!("grpc_server_msg_received_total{{grpc_method=\"{method}\"")).await
 }
 
-/// CPU seconds of the main thread, which does all the work here.
+/// Returns the CPU seconds used by the main thread, which runs all clients.
 fn own_cpu() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/self/schedstat")?;
     let nanos = text.split_whitespace().next().context("/proc/self/schedstat is empty")?;

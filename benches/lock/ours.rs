@@ -1,4 +1,4 @@
-//! lockkeeper's lock, as one node's agent uses it.
+//! lockkeeper's etcd lock, used in the same way as by one node's agent.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use lockkeeper_lock::{
 
 use crate::Lock;
 
-/// As in the settings an agent ships with.
+/// Matches the agent's default request timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One node, with a connection of its own.
+/// One node's lock client, with its own etcd connection.
 pub struct Node {
     store: SlotStore,
     groups: [String; 1],

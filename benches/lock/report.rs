@@ -1,4 +1,4 @@
-//! The tables.
+//! Formats the lock benchmark's results as Markdown tables.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -9,16 +9,17 @@ use crate::{
     meter::Cost,
 };
 
-/// A hand-off among 1000 is to cost at most this many times the floor's.
+/// Target: with 1000 waiters, a hand-off takes at most this multiple of the minimal lock's time.
 const AIM: f64 = 1.5;
-/// ms per hand-off among 1000, hold 0, of a hand-written watch queue on a machine of two cores.
+/// Reference range in ms per hand-off for a hand-written watch queue, with 1000 waiters and no hold
+/// time, on a two-core machine.
 const PUBLISHED: (f64, f64) = (1.7, 2.1);
 
-/// A lock over `FleetLock` is to cost at most this many compare-and-swaps: 0.8 × airlock's 1.75 ms where
-/// one takes 0.35 ms.
+/// Target: a `FleetLock` lock request takes at most this many compare-and-swaps. That is 0.8 ×
+/// airlock's 1.75 ms, where one compare-and-swap takes 0.35 ms.
 const FLEET_LOCK_AIM: f64 = 0.8 * 1.75 / 0.35;
 
-/// Latencies, each beside the first.
+/// Formats each operation's latency, also relative to a bare compare-and-swap.
 pub fn latency(measured: &Measured) -> String {
     let Measured { calls, writes, refused } = measured;
     let mut table = table("| one node, nobody waits | median | p99 | of the compare-and-swap |");
@@ -35,7 +36,7 @@ pub fn latency(measured: &Measured) -> String {
     table
 }
 
-/// What looking at a large fleet takes.
+/// Formats the time and memory that `rebootctl` needs for a large fleet.
 pub fn fleet(commands: &[Command]) -> String {
     let head = format!("| rebootctl, {MACHINES} machines | median | memory |");
     let mut table = table(&head);
@@ -46,7 +47,8 @@ pub fn fleet(commands: &[Command]) -> String {
     table
 }
 
-/// Hand-offs, lock beside floor. What is over N × hold is the price of the hand-offs.
+/// Formats hand-off times of lockkeeper and the minimal lock. Time beyond N × hold is hand-off
+/// overhead.
 pub fn handoff(rows: &[Row]) -> String {
     let mut table = table(
         "| waiters | hold | total: floor | total: lockkeeper | a hand-off: floor | a hand-off: lockkeeper | ratio of totals | rounds (range of ratios) | beside the durable floor |",
@@ -73,7 +75,7 @@ pub fn handoff(rows: &[Row]) -> String {
     table
 }
 
-/// Requests and CPU, per node.
+/// Formats the requests and CPU time per node.
 pub fn requests(rows: &[Row]) -> String {
     let mut table = table(
         "| waiters | hold | | requests a node | of these | keep-alives a node | CPU a node: etcd | CPU a node: clients |",
@@ -102,7 +104,7 @@ pub fn requests(rows: &[Row]) -> String {
     table
 }
 
-/// How far from the aims.
+/// Formats a comparison of the results with the performance targets.
 pub fn aims(rows: &[Row]) -> String {
     let mut text = String::new();
     for row in rows.iter().filter(|row| row.waiters == 1000 && row.hold.is_zero()) {
@@ -137,13 +139,14 @@ fn line(table: &mut String, row: &str) {
     table.push('\n');
 }
 
-/// ms a hand-off takes beside the hold, when all of them take `total` seconds.
+/// Returns the milliseconds per hand-off, excluding hold time, for a round that took `total`
+/// seconds.
 fn each(row: &Row, total: f64) -> f64 {
     let nodes = count(row.waiters);
     (total - nodes * row.hold.as_secs_f64()) / nodes * 1e3
 }
 
-/// Ratios of lock to floor, round by round, sorted.
+/// Returns the ratio of lockkeeper's time to the minimal lock's for each round, sorted.
 fn ratios(row: &Row) -> Vec<f64> {
     let both = row.ours.iter().zip(&row.floor);
     let mut ratios: Vec<_> =
@@ -156,14 +159,14 @@ fn seconds(costs: &[Cost]) -> f64 {
     middle(costs).took.as_secs_f64()
 }
 
-/// The round of median time.
+/// Returns the round with the median duration.
 fn middle(costs: &[Cost]) -> Cost {
     let mut sorted = costs.to_vec();
     sorted.sort_by_key(|cost| cost.took);
     sorted.swap_remove(sorted.len() / 2)
 }
 
-/// ms.
+/// Returns the `share` quantile of the durations, in milliseconds.
 fn quantile(took: &[Duration], share: f64) -> f64 {
     let mut sorted = took.to_vec();
     sorted.sort_unstable();
@@ -178,7 +181,7 @@ fn quantile(took: &[Duration], share: f64) -> f64 {
     sorted[index].as_secs_f64() * 1e3
 }
 
-/// Few enough for a float.
+/// Converts a node count, which is always small enough to be exact, to `f64`.
 fn count(nodes: usize) -> f64 {
     u32::try_from(nodes).map_or(f64::INFINITY, f64::from)
 }
