@@ -48,13 +48,13 @@ def paced(lab: Lab, omaha: Omaha) -> None:
     lab.offer("2.0", SET)
     release(lab, origin, alpha, "1.0.0", "2.0", packages=SET)
     promote(origin, "1.0.0")
-    held = f"1.0.0 is not what {URL} lets this node have now"
+    held = f"1.0.0 is not currently allowed for this node by {URL}"
     for node in nodes:
         until(f"{node.name} waits for the server", lambda n=node: held in (verdict(n, "release-held") or ""), 60, 0.3)
     assert all(on(node, "1.0", SET) for node in nodes) and omaha.heard == [], omaha.heard
 
     omaha.package = "1.0.0"
-    busy = "enough other nodes are being updated"
+    busy = "the limit of concurrent updates is reached"
     until("one of them is held back", lambda: any(busy in (verdict(node, "release-held") or "") for node in nodes), 90, 0.2)
     lab.wait_updated(nodes, "2.0", SET, 240)
     runs(nodes, "1.0.0")

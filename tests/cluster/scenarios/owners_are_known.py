@@ -141,7 +141,7 @@ def named_beforehand(node: Node) -> None:
     assert not unknown, f"on every machine, and no risk: {[rows[name] for name in unknown]}"
     findings = json.loads(node.rebootctl("doctor", "--json", check=False).stdout)["findings"]
     said = "\n".join(finding["text"] for finding in findings if finding["code"] == "workload-at-risk")
-    for text in ("apache.service is enabled and was stopped", "alice: podman does not work", "what bob runs without root cannot be seen", "planned.timer"):
+    for text in ("apache.service is stopped but enabled", "alice: podman does not work", "cannot inspect the rootless workloads of bob", "planned.timer"):
         assert text in said, f"not named: {text}\n{said}"
 
 
@@ -154,4 +154,4 @@ def judge(node: Node) -> None:
     assert node.read("/var/lib/import") == "done\n", "a job was done twice"
     running = set(node.script("docker ps --format '{{.Names}}'").split())
     assert running == {"maintained", "vpn", "instead", "shop-web-1"}, running
-    assert "what bob runs without root cannot be seen" in node.journal("-u", "lockkeeper-executor.service")
+    assert "cannot inspect the rootless workloads of bob" in node.journal("-u", "lockkeeper-executor.service")

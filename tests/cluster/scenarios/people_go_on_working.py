@@ -68,7 +68,7 @@ def only_deployers_delay(lab: Lab, node: Node) -> None:
     assert "compose" not in delays(), delays()
     for user in ("root", "deployer", "named"):
         deploy(user, user)
-        assert f"docker compose down {user} is at work" in delays(), delays()
+        assert f"docker compose down {user} has been running since" in delays(), delays()
         node.run("systemctl", "stop", f"{user}.service")
     lab.say("only users who may deploy delay the update")
 

@@ -29,9 +29,9 @@ def scenario(lab: Lab) -> None:
         for name in PACKAGES:
             lab.repo.lose(name, version)
     lab.offer("2.0", PACKAGES)
-    waits(lab, node, "no longer bookworm, which runs here", ["lab-a", "lab-b"])
+    waits(lab, node, "no longer bookworm, which this machine runs", ["lab-a", "lab-b"])
     early = node.rebootctl("allow", "trixie", check=False)
-    assert early.returncode == 1 and "still is bookworm" in early.stderr, early
+    assert early.returncode == 1 and "still runs bookworm" in early.stderr, early
     lab.say("changed sources alone bring nothing, and that is said")
 
     release = node.read("/usr/lib/os-release").replace("bookworm", "trixie").replace('VERSION_ID="12"', 'VERSION_ID="13"')
@@ -46,7 +46,7 @@ def scenario(lab: Lab) -> None:
     for _ in range(2):
         manual.Page(node, "docs/packages.md").type("rebootctl allow trixie")
     lab.wait_updated([node], "2.0", PACKAGES)
-    assert "root says that the upgrade to trixie is done" in node.journal()
+    assert "root confirmed the upgrade to trixie" in node.journal()
     doctor = node.rebootctl("doctor", check=False)
     assert "new-release" not in doctor.stdout, doctor.stdout
     lab.say("the rest came when the administrator had said that he is done")

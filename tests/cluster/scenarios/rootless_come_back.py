@@ -62,7 +62,7 @@ def scenario(lab: Lab) -> None:
     assert states == {"job": "active", "extra": "failed", "installed": "active", "by-hand": "active", "unwanted": "inactive"}, states
     journal = node.journal()
     for text in (
-        "bob lingers, and is not one of workloads.users: not looked at",
+        "bob has lingering enabled, but is not in workloads.users: skipping this user",
         "extra.service is failed (exit-code): it need not be back, so the node does not fail for it",
     ):
         assert text in journal, f"not in the journal: {text}"

@@ -80,7 +80,7 @@ def scenario(lab: Lab) -> None:
         lab.wait_updated([node], "2.0", KERNEL, 150)
     assert node.boot_id != boot and soft_reboots(node) == 0, (boot, node.boot_id, soft_reboots(node))
     said = node.journal("-u", "lockkeeper-executor.service")
-    assert "userspace alone may not be enough: lab-kernel asks for a reboot" in said, said
+    assert "restarting userspace may not be enough: lab-kernel asks for a reboot" in said, said
 
     boot = node.boot_id
     node.rebootctl("reboot", "--now")

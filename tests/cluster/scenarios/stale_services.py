@@ -75,7 +75,7 @@ def scenario(lab: Lab) -> None:
     publish(lab, node, "4.0")
     lab.wait_updated([node], "4.0", ["lab-lib"])
     assert node.boot_id != boot, "it did not reboot"
-    reasons = re.findall("rebooting because of (.*)", node.journal("-u", "lockkeeperd.service"))
+    reasons = re.findall(r"rebooting \(attempt \d+\): (.*)", node.journal("-u", "lockkeeperd.service"))
     assert any("docker.service still uses files that were replaced" in reason for reason in reasons), reasons
     assert not any("lab-" in reason for reason in reasons), reasons
     workloads_run(lab, node)

@@ -120,7 +120,7 @@ def judge(lab: Lab, node: Node, before: dict[str, str]) -> None:
         assert name == "shop-cache-1" or after["docker shop-cache-1"] < after[f"docker {name}"], name
     journal = node.journal("-u", "lockkeeper-executor.service")
     for text in (
-        "container misspelt (docker): lockkeeper.restore=nope is none of no, best-effort and required: it counts as required",
+        "container misspelt (docker): lockkeeper.restore=nope is invalid (expected no, best-effort or required): it counts as required",
         "container always-and-stopped (docker) had been stopped, and its restart policy has started it: stopping it",
         "container extra (docker) is exited",
         "lab-extra.service is failed (exit-code): it need not be back, so the node does not fail for it",
