@@ -109,8 +109,8 @@ def moved_folder(lab: Lab, node: Node) -> None:
     """The executor's folder is on another disk, by a link."""
     node.script(f"systemctl stop lockkeeper-executor; mv {EXECUTOR} /srv/moved; ln -s /srv/moved {EXECUTOR}")
     said = node.rebootctl("check", check=False)
-    assert said.returncode != 0 and "is a link" in said.stderr, said
-    assert "is a link" in node.explain()["verdict"]["text"], node.explain()
+    assert said.returncode != 0 and "is a symlink" in said.stderr, said
+    assert "is a symlink" in node.explain()["verdict"]["text"], node.explain()
     commands = next(f for f in findings(node) if f["code"] == "folder-moved")["commands"]
     node.script("\n".join(commands))
     node.look()

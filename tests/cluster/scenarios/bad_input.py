@@ -36,7 +36,7 @@ def unreadable_ca_file(lab: Lab, node: Node) -> None:
     node.script(f"install -m 600 /etc/ssl/certs/ca-certificates.crt {ca_file}")
     node.write("/etc/lockkeeper/conf.d/probe.toml", f'[[probe]]\nname = "shop"\nhttp = "https://127.0.0.1:1/"\nca_file = "{ca_file}"\n')
     lab.configure(node)
-    refused = f"probe shop cannot be made: cannot read {ca_file}"
+    refused = f"probe shop cannot be run: cannot read {ca_file}"
     until("the update is refused", lambda: refused in str(node.verdicts()), 60, seen=node.explain)
     assert on(node, "1.0", PACKAGES)
     checked, doctor = node.rebootctl("config", "check", check=False), node.rebootctl("doctor", check=False)

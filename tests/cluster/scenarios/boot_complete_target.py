@@ -63,7 +63,7 @@ def scenario(lab: Lab) -> None:
 
     node.write("/etc/lockkeeper/conf.d/require.toml", REQUIRE)
     node.rebootctl("reboot", "--now")
-    until("both at once are refused", lambda: "one of the two has to go" in node.rebootctl("explain").stdout, 60, 0.3)
+    until("both at once are refused", lambda: "disable one of the two" in node.rebootctl("explain").stdout, 60, 0.3)
     boot = node.boot_id
     node.script(f"systemctl disable -q {UNIT}; systemctl reset-failed; systemctl enable -q lab-required.service")
     until("it reboots", lambda: node.boot_id not in (None, boot), 90, 0.1)

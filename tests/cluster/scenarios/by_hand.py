@@ -92,7 +92,7 @@ def interrupted(lab: Lab, node: Node) -> None:
     node.rebootctl("run", "--", "sh", "-c", "kill -KILL $PPID", check=False)
     until("doctor names the lost command", lambda: "command-lost" in findings(node))
     assert not lab.at_rest()
-    refused(node, "under way")
+    refused(node, "in progress")
     node.rebootctl("cancel")
 
 

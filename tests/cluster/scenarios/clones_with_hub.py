@@ -63,6 +63,6 @@ def slot_comes_back(hub: Node, node: Node) -> None:
     hub.script(f"systemctl stop lockkeeper-hub; cp -a /root/backup {STORE}; systemctl start lockkeeper-hub")
     # No `status` meanwhile: the agent must learn of the slot from the hub's refusal.
     node.rebootctl("reboot", "--now")
-    until("the agent finds its old slot", lambda: "which it needs no more" in node.journal("-u", "lockkeeperd"))
+    until("the agent finds its old slot", lambda: "which it no longer needs" in node.journal("-u", "lockkeeperd"))
     node.rebootctl("cancel")
     until("the slot is free", lambda: holders(node) == [])

@@ -68,7 +68,7 @@ def cluster(lab: Lab) -> list[Node]:
     until("the database runs", lambda: runs_on(lab, nodes), 60, 0.3)
     first = runs_on(lab, nodes)[0]
     rows = workloads(first)
-    for name, why in (("shop-db.service", "Pacemaker runs it"), ("srv-shared.mount", "lockkeeper mounts nothing")):
+    for name, why in (("shop-db.service", "managed by Pacemaker"), ("srv-shared.mount", "lockkeeper does not mount file systems")):
         assert rows[name]["comes"] == "left-down" and why in rows[name]["why"], rows[name]
     return nodes
 

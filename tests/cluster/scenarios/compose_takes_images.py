@@ -58,14 +58,14 @@ def scenario(lab: Lab) -> None:
     said = until("only the Quadlet is to be recreated", lambda: recreated(node, 1), 90, 0.3)
     lab.say(said)
     assert "cell.service" in said, said
-    assert "held.service holds its project in the foreground" in said, said
+    assert "held.service runs its Compose project in the foreground" in said, said
 
     node.script("systemctl stop held.service; docker --context default compose --project-directory /srv/held down >&2", timeout=60)
     node.script("systemctl disable held.service >&2; rm /etc/systemd/system/held.service; systemctl daemon-reload")
     said = until("a project is to be recreated, too", lambda: recreated(node, 2), 90, 0.3)
     lab.say(said)
-    assert "its files, or their variables, are not those it was made by" in said, said
-    assert "/srv/parts/compose.yml cannot be read or refers to other files" in said, said
+    assert "its Compose files or variables differ from those that it was created with" in said, said
+    assert "/srv/parts/compose.yml cannot be read, or refers to other files" in said, said
     lab.offer("2.0", PLAIN)
     until("an image is being taken", lambda: taking(node), 120, 0.01)
     node.power_cut()
@@ -88,7 +88,7 @@ def scenario(lab: Lab) -> None:
     lab.offer("3.0", PLAIN)
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 300, 0.3)
     lab.say(halt["reason"])
-    assert WEB in halt["reason"] and "did not do" in halt["reason"], halt
+    assert WEB in halt["reason"] and "): the new image " in halt["reason"], halt
     until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 240, 0.3)
     assert labels(node) == expected, labels(node)
 

@@ -48,7 +48,7 @@ def rehearsed(lab: Lab, node: Node) -> None:
     node.rebootctl("rehearse", "--now")
     until("the rehearsal has shown it", lambda: verdict(node)[0] == "failed" and node.boot_id != boot, 90)
     said = verdict(node)[1]
-    assert "does not survive a reboot: " in said and "shop.service" in said and "toy.service" in said, said
+    assert "not healthy after the reboot rehearsal: " in said and "shop.service" in said and "toy.service" in said, said
     unknown = node.rebootctl("accept", "wiki", check=False)
     assert unknown.returncode == 1 and "shop.service" in unknown.stderr, unknown.stderr
     one = json.loads(node.rebootctl("accept", "toy", "--json").stdout)

@@ -87,7 +87,7 @@ def from_a_machine_without_a_fleet(lab: Lab, front: Node) -> None:
     for verb, then in (("halt --reason sale", {"db": "sale"}), ("resume", {})):
         refused = front.rebootctl(*verb.split(), check=False)
         assert refused.returncode == 1, (refused.returncode, refused.stdout, refused.stderr)
-        command = refused.stderr.strip().split("For the fleet: ")[1]
+        command = refused.stderr.strip().split("For the fleet, run: ")[1]
         front.script(command.replace("…", "sale"))
         assert halted(lab) == then, (command, halted(lab))
     lab.say(f"from outside: {shlex.split(command)}")

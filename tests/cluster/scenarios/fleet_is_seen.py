@@ -86,7 +86,7 @@ def the_sender_is_lost(lab: Lab, node: Node) -> float:
 
 def one_machine_sends_for_itself(node: Node, inbox: Inbox) -> None:
     """Through a real setgid sendmail. Afterwards it joins the fleet as a client of the hub."""
-    assert "no way to send" in node.rebootctl("notify", "--test", check=False).stderr
+    assert "no notification target" in node.rebootctl("notify", "--test", check=False).stderr
     node.write(CONFIG, 'strategy = "reboot"\nnotify.mail_to = "root"\n')
     node.enter("systemctl", "restart", "lockkeeperd")
     assert "sendmail is missing" in node.rebootctl("notify", "--test", check=False).stdout
@@ -134,7 +134,7 @@ def the_page_agrees_with_rebootctl(lab: Lab, browser: Browser, url: str, webs: l
     for node in webs[1:4]:
         node.write(MORE, f'[[window]]\nstart = "{(datetime.now(UTC).hour + 6) % 24}:00"\nlength = "2h"\n')
     each(webs[1:4], lambda node: node.script("systemctl reload lockkeeperd; rebootctl check"))
-    assert "not heard for" in typed(webs[0], "fleet", "On the command line")[0]
+    assert "has not reported for" in typed(webs[0], "fleet", "On the command line")[0]
     until("three wait", lambda: len(said(webs[0], "nodes", "--verdict", "window-closed")) == 3)
     until("the file has the metrics", lambda: webs[-1].rebootctl("metrics").stdout == webs[-1].enter("cat", TEXTFILE).stdout)
     browser.call("Emulation.setScriptExecutionDisabled", value=True)

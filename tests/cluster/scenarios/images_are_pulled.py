@@ -17,7 +17,7 @@ WRAPPED = (
     f"[Service]\nExecStart=/usr/bin/docker {RUN} wrapped --rm {WEB} /bin/idle\n"
 )
 EACH = [("docker", "by-hand"), ("docker", "wrapped"), ("podman", "in-podman")]
-OWNED = ["by-hand (of no unit and no project)", "wrapped (of lab-wrapped.service)", "in-podman (of no unit and no project)"]
+OWNED = ["by-hand (no unit or Compose project)", "wrapped (unit lab-wrapped.service)", "in-podman (no unit or Compose project)"]
 
 
 def scenario(lab: Lab) -> None:

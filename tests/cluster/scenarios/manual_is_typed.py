@@ -101,7 +101,7 @@ def etcd(node: Node) -> None:
         page.follow(section)
         until(f"the agent reaches etcd after {section!r}", reached, 20, seen=node.explain)
     node.rebootctl("lock", "--reason", "a new disk")
-    assert "a new disk" in page.follow("From an admin's machine")
+    assert "a new disk" in page.follow("From an administrator's machine")
     assert holders(node) == []
 
 
